@@ -3,7 +3,8 @@
 Each core runs one pytest process after another. Such a round has one seed, which replays each of its tests. Most
 rounds run the sequences of the simulations in `tests/chaos`. The others run the remaining randomized tests.
 
-The search ends with the number of sequences, of failures, and of the harms that each known issue has excused.
+The search ends with the number of sequences, of failures, of the sequences that ended waiting for a person, and of
+the harms that each known issue has excused.
 """
 
 from __future__ import annotations
@@ -36,8 +37,9 @@ ROUNDS = (SEQUENCES, OTHER_TESTS, *[SEQUENCES] * 48)
 _SIZE_VARIABLES = ("CI", "CAPTF_CHAOS_EXAMPLES", "CAPTF_CHAOS_STEPS", "CAPTF_INTERLEAVINGS")
 #: A line of `pytest --verbose`.
 _OUTCOME = re.compile(r"^(\S+\.py::.+) (PASSED|FAILED|ERROR)$", re.MULTILINE)
-#: A line that `tests/chaos/conftest.py` adds to pytest's summary.
+#: The lines that `tests/chaos/conftest.py` adds to pytest's summary.
 _EXCUSED = re.compile(r"^Harms excused by (\S+): (\d+)$", re.MULTILINE)
+_WAITING = re.compile(r"^Sequences that waited for a person: (\d+)$", re.MULTILINE)
 #: The last line of pytest. A process that `os._exit(1)` has ended lacks it, and reports no failed test.
 _TOTALS = re.compile(r"^=+ .+ in \d.* =+$", re.MULTILINE)
 _COMPLETED = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED)
@@ -53,6 +55,8 @@ class Round:
     replays: list[str]
     #: The number of excused harms, by the anchor of a row in docs/known-issues.md.
     excused: dict[str, int]
+    #: The number of sequences that needed a person after their faults had ended.
+    waiting: int = 0
 
 
 def fresh_seed() -> int:
@@ -91,7 +95,7 @@ def run_round(selection: tuple[str, ...], options: Sequence[str], seconds: float
     assignments = [f"{name}={value}" for name, value in variables.items()]
     replays = [shlex.join([*assignments, *command, *arguments]) for arguments in failures]
     excused = {issue: int(count) for issue, count in _EXCUSED.findall(text)}
-    return Round(selection, len(outcomes), replays, excused)
+    return Round(selection, len(outcomes), replays, excused, sum(map(int, _WAITING.findall(text))))
 
 
 def search(minutes: float, workers: int, options: Sequence[str]) -> list[Round]:
@@ -140,6 +144,7 @@ def report(rounds: Sequence[Round]) -> str:
     if replays := [replay for result in rounds for replay in result.replays]:
         lines += ["To replay a failure, run its command:", *(f"  {replay}" for replay in replays)]
     lines.append(f"The search has ended. {summarize(rounds)}")
+    lines.append(f"Sequences that ended waiting for a person: {sum(result.waiting for result in rounds)}.")
     excused: Counter[str] = Counter()
     for result in rounds:
         excused.update(result.excused)

@@ -43,7 +43,7 @@ spec:
         remediation: &remediation
           triggerIf:
             unhealthyLessThanOrEqualTo: 5
-    # For workers with data: a silent Node does not replace the machine, but a deleted VM does.
+    # For workers with local volumes: a silent Node does not replace the machine.
     # Both classes have the same templates and patches, so a group can change its class without a rollout.
     - class: stateful
       bootstrap: *bootstrap

@@ -203,6 +203,7 @@ def start_drain(env: CheckedEnvironment, ref: ObjectRef, propagation: Propagatio
     machine = env.peek(MACHINE, ref.name)
     if machine is None or is_deleting(machine):
         return
+    env.cloud.keeps_data.discard(ref)
     if (obj := env.object_of(ref)) is not None and not is_deleting(obj):
         env.cloud.requested_deletions.add(uid_of(obj))
     env.client.patch(MACHINE, ref.name, {"metadata": {"finalizers": [MACHINE_FINALIZER]}}, TEAM)
@@ -368,6 +369,9 @@ def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
     `setNodeHealthyAndReadyConditions` copies the transition time from the Node. Its simulated clock is right.
     """
     if change := node_change(env, ref):
+        is_joining = not env.node_condition(ref) and not is_deleting(env.peek(MACHINE, ref.name) or {})
+        if is_joining and env.cloud.modules[ref.workload].has_data and not _gives_up_data(env, ref):
+            env.cloud.keeps_data.add(ref)
         set_machine_condition(env, ref, "NodeReady", *change, nodeRef={"name": ref.name})
         if env.node_status(ref) == "True":
             env.cloud.down_since_miss.discard(ref)
@@ -375,6 +379,27 @@ def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
             env.cloud.down_while_missed.pop(ref, None)
         elif ref.is_member and ref in env.cloud.misses:
             env.cloud.down_while_missed.setdefault(ref, env.clock.now().replace(microsecond=0))
+
+
+def _gives_up_data(env: CheckedEnvironment, ref: ObjectRef) -> bool:
+    opted_out = annotations_of(env.peek(MACHINE, ref.name) or {}).get(keys.KEEP_DATA) == "false"
+    return opted_out or ref in env.cloud.requested_remediations
+
+
+def annotate_machine(env: CheckedEnvironment, ref: ObjectRef, key: str, value: str | None) -> None:
+    with _ignore_rejection:
+        env.client.patch(MACHINE, ref.name, {"metadata": {"annotations": {key: value}}}, TEAM)
+
+
+def request_remediation(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    env.cloud.keeps_data.discard(ref)
+    env.cloud.requested_remediations.add(ref)
+    annotate_machine(env, ref, keys.REMEDIATE_MACHINE, "")
+
+
+def opt_out_of_keeping_data(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    env.cloud.keeps_data.discard(ref)
+    annotate_machine(env, ref, keys.KEEP_DATA, "false")
 
 
 def check_health(env: CheckedEnvironment, ref: ObjectRef) -> bool:

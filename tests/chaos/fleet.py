@@ -42,6 +42,8 @@ JOB_SECONDS = 20
 NODE_SECONDS = 40
 #: The time from the end of the first check that misses a server until the second check has ended.
 CONFIRM_SECONDS = 180 + JOB_SECONDS
+#: The time in which a destroy misses a resource for the first time, waits for its backoff, and misses it again.
+SECOND_LOOK_SECONDS = 2 * JOB_SECONDS + 70
 #: The time after which Cluster API deletes a Machine that has failed its health check.
 REMEDIATION_SECONDS = 2
 #: The settings of the shipped templates.
@@ -67,6 +69,12 @@ PLAIN_VMS = Shape("plain VMs", Module(types=()), Module(("server", "disk"), read
 SHAPES = WITH_NETWORK, PLAIN_VMS
 #: Like `PLAIN_VMS`, but each server has a MAC address. It differs only if a server is renamed or an ID is reused.
 WITH_MACS = Shape("MAC addresses", PLAIN_VMS.cluster, PLAIN_VMS.machine._replace(server_type=TYPE_WITH_MAC))
+#: Like `WITH_NETWORK`, but the disk is a data disk.
+WITH_DATA = Shape("data disks", WITH_NETWORK.cluster, WITH_NETWORK.machine._replace(has_data=True), "default")
+
+
+def _spec_for(module: Module) -> Object:
+    return {"variables": {"region": "north", "data_disks_gib": [100]}} if module.has_data else {}
 
 
 class Fleet:
@@ -107,7 +115,10 @@ class Fleet:
         if members:
             self.env.cloud.modules[POOL_REF] = self.shape.machine
             self.env.add(
-                *POOL_REF, machinePoolMachines=True, membershipRefreshIntervalSeconds=MEMBERSHIP_SECONDS
+                *POOL_REF,
+                machinePoolMachines=True,
+                membershipRefreshIntervalSeconds=MEMBERSHIP_SECONDS,
+                **_spec_for(self.shape.machine),
             )
             machine_pool.scale(self.env, members)
             self.wait_until_pool_is_complete()
@@ -146,7 +157,7 @@ class Fleet:
         cloud.health_checks[ref] = health_check
         if joins:
             cloud.nodes.add(ref)
-        self.env.add(*ref)
+        self.env.add(*ref, **_spec_for(cloud.modules[ref]))
         self.env.client.patch(MACHINE, ref.name, {"metadata": {"finalizers": [MACHINE_FINALIZER]}}, TEAM)
         return ref
 

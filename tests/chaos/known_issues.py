@@ -8,12 +8,8 @@ from enum import StrEnum
 class KnownIssue(StrEnum):
     """Each value is the anchor of a row in docs/known-issues.md, which describes the issue."""
 
-    LONG_NOT_FOUND = "long-not-found"
-    TWO_SHORT_FAULTS = "two-short-faults"
-    MOVED_MEMBER = "moved-member"
-    SINGLE_NOT_FOUND = "single-not-found"
-    DESTROY_WITHOUT_REFRESH = "destroy-without-refresh"
-    RENAMED_VM = "renamed-vm"
+    MISSED_MEMBER = "missed-member"
+    NOT_FOUND_AFTER_PLAN = "not-found-after-plan"
     RENAMED_AFTER_RESTORE = "renamed-after-restore"
     ID_REUSED_BEFORE_RESTORE = "id-reused-before-restore"
     UNTESTED_KEY = "untested-key"

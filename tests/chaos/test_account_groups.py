@@ -118,6 +118,7 @@ def test_dead_machine_is_replaced_after_a_rotation_and_an_unread_update(
     fleet.rotate_key()
     update_unread(fleet, POOL_REF)
     fleet.run(400)
+    fleet.env.cloud.health_checks[machine] = "default"
     actions.delete_by_hand(fleet.env, machine)
     fleet.wait_for("the machine is replaced", lambda: machine in fleet.replaced, 3600)
     fleet.wait_until_destroyed(machine, within=1800)
@@ -199,6 +200,7 @@ def test_pool_from_an_unread_first_apply_joins_its_cluster_with_a_ready_node(
     fleet.run(400)
 
     fleet.rotate_key()
+    fleet.env.cloud.health_checks[machine] = "default"
     actions.delete_by_hand(fleet.env, machine)
     fleet.wait_until_destroyed(machine, within=2400)
 

@@ -14,7 +14,7 @@ import pytest
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ObjectRef
-from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, SECOND_LOOK_SECONDS, Fleet
 from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, REFRESH_SECONDS, migrate, rename, servers, stop
 from tests.chaos.test_workflows import BACKOFF_SECONDS, check, health, use_wrong_key
 from tests.integration.docs.test_runbook_samples import Samples
@@ -50,10 +50,20 @@ def deleted_vm(captf: CommandLine, fleet: Fleet) -> Samples:
     actions.delete_by_hand(fleet.env, M1, "server")
     fleet.stop_remediation(M1)
     fleet.run(NODE_SECONDS + REFRESH_SECONDS)
-    assert "waiting for a second check" in why(captf)
-    fleet.run(CONFIRM_SECONDS)
-    assert health(fleet, M1) == "False/InstanceTerminated"
+    assert health(fleet, M1) == "False/InstanceDegraded"
     yield "deleted", message(captf)
+    fleet.delete_machine(M1)
+    fleet.wait_until_destroyed(M1, within=JOB_SECONDS + 5)
+    yield "notes", captf.run("state", "not-found").text
+
+
+def destroy_is_first_to_miss_the_vm(captf: CommandLine, fleet: Fleet) -> Samples:
+    fleet.delete_machine(M1, drain_seconds=NODE_SECONDS + 5)
+    fleet.run(1)
+    actions.delete_by_hand(fleet.env, M1, "server")
+    fleet.run(NODE_SECONDS + JOB_SECONDS + 10)
+    yield "first-miss", message(captf)
+    fleet.wait_until_destroyed(M1, within=SECOND_LOOK_SECONDS)
 
 
 def vm_is_moved_back(captf: CommandLine, fleet: Fleet) -> Samples:
@@ -113,6 +123,7 @@ def renamed_vm(captf: CommandLine, fleet: Fleet) -> Samples:
 SCENARIOS: dict[Path, tuple[Scenario, ...]] = {
     MISSING_RESOURCES: (
         deleted_vm,
+        destroy_is_first_to_miss_the_vm,
         vm_is_moved_back,
         missing_disk,
         destroy_is_first_to_notice_a_missing_disk,

@@ -9,12 +9,23 @@ from pathlib import Path
 import pytest
 from tests.chaos import actions, starting_points
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import MACHINE_REF, TOLERATED_LIE, Cloud, Resource, Run, StoredState, Values
+from tests.chaos.cloud import (
+    MACHINE_REF,
+    POOL_REF,
+    TOLERATED_LIE,
+    Cloud,
+    Resource,
+    Run,
+    StoredState,
+    Values,
+    member_ref,
+)
 from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.known_issues import KnownIssue
 from tests.chaos.test_workflows import BACKOFF_SECONDS, check
 
 FOLDER = Path(__file__).parent
+MEMBER = member_ref("p1-a")
 
 
 def test_each_known_issue_is_a_row_of_the_manual() -> None:
@@ -40,7 +51,8 @@ def test_moved_member_is_lost_only_after_its_node_goes_down(module_env: CheckedE
     fleet.wait_for(
         "the loss", lambda: not cloud.tracked(ref), NODE_SECONDS + BACKOFF_SECONDS + 2 * CONFIRM_SECONDS
     )
-    assert cloud.excused == {(KnownIssue.MOVED_MEMBER, ref.name)}
+    assert cloud.excused == {(KnownIssue.MISSED_MEMBER, ref.name)}
+    assert cloud.left_running == cloud.migrated
 
 
 def test_abandon_is_no_excuse(env: CheckedEnvironment) -> None:
@@ -70,8 +82,8 @@ def test_key_of_another_region_does_not_excuse_a_changed_variable(
 @pytest.mark.parametrize(
     ("keys", "expected"),
     [
-        (("a:1", "a:1"), KnownIssue.LONG_NOT_FOUND),
-        (("a:1", "a:rotated"), KnownIssue.LONG_NOT_FOUND),
+        (("a:1", "a:1"), KnownIssue.MISSED_MEMBER),
+        (("a:1", "a:rotated"), KnownIssue.MISSED_MEMBER),
         (("b:wrong", "b:wrong"), None),
         (("b:wrong", "a:1"), None),
         (("a:1", "b:wrong"), None),
@@ -83,18 +95,18 @@ def test_misses_with_a_wrong_key_are_not_excused_as_a_fault_of_the_host(
     keys: tuple[str, str], expected: KnownIssue | None
 ) -> None:
     applied = Values("north", None, None, None, "identity", "a:1")
-    run = Run("refresh", "refresh", MACHINE_REF, StoredState(("vm",)))
-    cloud = Cloud(existing={"vm": Resource(MACHINE_REF, applied, run, "server")}, tested_keys={"c:accepted"})
+    run = Run("refresh", "refresh", POOL_REF, StoredState(("vm",)))
+    cloud = Cloud(
+        existing={"vm": Resource(POOL_REF, applied, run, "server", MEMBER.name)}, tested_keys={"c:accepted"}
+    )
     accepted = applied._replace(key="c:accepted")
     cloud.confused_places[frozenset({applied.place, accepted.place})] = KnownIssue.UNTESTED_KEY
     for index, key in enumerate(keys):
         run.values = applied._replace(key=key)
         now = datetime(2026, 1, 1, tzinfo=UTC) + index * TOLERATED_LIE
-        cloud.record_lookup(
-            run, MACHINE_REF, now, found=False, renamed=False, listed=index > 0, node_ready=False
-        )
-    assert cloud.excuse_misses(MACHINE_REF) == (expected is not None)
-    assert cloud.excused == ({(expected, MACHINE_REF.name)} if expected else set())
+        cloud.record_lookup(run, MEMBER, now, found=False, renamed=False, listed=index > 0, node_ready=False)
+    assert cloud.excuse_misses(MEMBER) == (expected is not None)
+    assert cloud.excused == ({(expected, MEMBER.name)} if expected else set())
 
 
 @pytest.mark.parametrize(
@@ -105,27 +117,27 @@ def test_only_misses_while_the_node_is_down_excuse_a_replacement(
     ready: tuple[bool, ...], is_excused: bool
 ) -> None:
     values = Values("north", None, None, None, "identity", "a:1")
-    run = Run("refresh", "refresh", MACHINE_REF, StoredState(("vm",)), values=values)
-    cloud = Cloud(existing={"vm": Resource(MACHINE_REF, values, run, "server")})
+    run = Run("refresh", "refresh", POOL_REF, StoredState(("vm",)), values=values)
+    cloud = Cloud(existing={"vm": Resource(POOL_REF, values, run, "server", MEMBER.name)})
     for index, node_ready in enumerate(ready):
         now = datetime(2026, 1, 1, tzinfo=UTC) + index * TOLERATED_LIE
         is_listed = not all(ready[:index])
         cloud.record_lookup(
-            run, MACHINE_REF, now, found=False, renamed=False, listed=is_listed, node_ready=node_ready
+            run, MEMBER, now, found=False, renamed=False, listed=is_listed, node_ready=node_ready
         )
-    assert cloud.excuse_misses(MACHINE_REF) == is_excused
+    assert cloud.excuse_misses(MEMBER) == is_excused
     assert bool(cloud.excused) == is_excused
 
 
 @pytest.mark.parametrize(("second_miss", "is_excused"), [(179.9, False), (180, True)])
 def test_time_between_two_misses_is_measured_in_whole_seconds(second_miss: float, is_excused: bool) -> None:
     values = Values("north", None, None, None, "identity", "a:1")
-    run = Run("refresh", "refresh", MACHINE_REF, StoredState(("vm",)), values=values)
-    cloud = Cloud(existing={"vm": Resource(MACHINE_REF, values, run, "server")})
+    run = Run("refresh", "refresh", POOL_REF, StoredState(("vm",)), values=values)
+    cloud = Cloud(existing={"vm": Resource(POOL_REF, values, run, "server", MEMBER.name)})
     for seconds in (0.6, second_miss):
         now = datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=seconds)
-        cloud.record_lookup(run, MACHINE_REF, now, found=False, renamed=False, listed=True, node_ready=False)
-    assert cloud.excuse_misses(MACHINE_REF) == is_excused
+        cloud.record_lookup(run, MEMBER, now, found=False, renamed=False, listed=True, node_ready=False)
+    assert cloud.excuse_misses(MEMBER) == is_excused
 
 
 @pytest.mark.parametrize(
@@ -142,3 +154,16 @@ def test_old_key_is_excused_only_after_an_unrecorded_move_to_another_account(
     destroy = Run("destroy", "destroy", MACHINE_REF, StoredState(("vm",)), values=old._replace(key=key))
     cloud.begin_change(destroy, ready=())
     assert (bool(cloud.excused), bool(cloud.misplaced)) == (is_excused, not is_excused)
+
+
+@pytest.mark.parametrize(("is_noted", "was_missed"), [(True, True), (True, False), (False, True)])
+def test_job_may_drop_a_vm_only_after_an_earlier_miss_and_with_a_note(
+    is_noted: bool, was_missed: bool
+) -> None:
+    values = Values("north", None, None, None, "identity", "a:1")
+    run = Run("destroy", "destroy", MACHINE_REF, StoredState(("vm",)), values=values)
+    run.noted = frozenset({"vm"} if is_noted else ())
+    cloud = Cloud(existing={"vm": Resource(MACHINE_REF, values, run, "server")}, offline={"vm"})
+    cloud.missed_by["vm"] = {"destroy", "refresh"} if was_missed else {"destroy"}
+    cloud.begin_change(run, ready=())
+    assert bool(cloud.forgotten) != (is_noted and was_missed)

@@ -17,7 +17,7 @@ ROWS = [
         "The instance",
         "Is down",
         "Unchanged",
-        "It reports `InstanceTerminated`. The destroy finishes.",
+        "It reports `InstanceDegraded`. The destroy finishes.",
         "Nothing",
     ),
     ("The instance", "Is down", "New", "The same, once another object has tested them.", "Nothing"),
@@ -120,11 +120,11 @@ def assert_result(fleet: Fleet, ref: ObjectRef, sentence: str) -> None:
     env = fleet.env
     resources, state = env.cloud.tracked(ref), env.state_of(ref)
     match sentence:
-        case "It reports `InstanceTerminated`" | "It reports `InstanceDegraded`":
+        case "It reports `InstanceDegraded`":
             assert health(fleet, ref) == f"False/{sentence.split('`')[1]}"
         case "The same, once another object has tested them":
             assert any(run.op == "refresh" and run.ref != ref for run in env.cloud.runs.values())
-            assert_result(fleet, ref, "It reports `InstanceTerminated`")
+            assert_result(fleet, ref, "It reports `InstanceDegraded`")
             assert_result(fleet, ref, "The destroy finishes")
         case "The machine stays Ready":
             assert fleet.is_ready(ref)

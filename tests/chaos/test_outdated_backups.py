@@ -10,12 +10,12 @@ from hypothesis.stateful import initialize, invariant, rule
 from tests.chaos import actions, backup_file, starting_points
 from tests.chaos.backup_file import BackupFile
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import ALL_REFS, MACHINE_REF, ObjectRef
-from tests.chaos.fleet import JOB_SECONDS, Fleet
+from tests.chaos.cloud import ALL_REFS, MACHINE_REF, POOL_REF, ObjectRef
+from tests.chaos.fleet import PLAIN_VMS, Fleet
 from tests.chaos.known_issues import KnownIssue
 from tests.chaos.starting_points import StartingPoint
-from tests.chaos.test_false_reasons import assert_recovers, lose_contact
 from tests.chaos.test_invariants import PROFILE, ManagementCluster, run_sequence
+from tests.chaos.test_overlapping_faults import power_off
 from tests.chaos.test_workflows import health
 
 from captf_controllers.api import ledger_keys
@@ -72,56 +72,60 @@ def test_ready_node_vouches_for_a_vm_that_was_renamed_since_the_backup(fleet: Fl
     cloud.new_names = dict.fromkeys(cloud.tracked(ref, "server"), "renamed")
     backup_file.restore(fleet.env, file)
     actions.request_run(fleet.env, ref, "refresh", "1")
-    fleet.wait_for("a check has run", lambda: not is_marked(fleet, ref), within=120)
+    fleet.wait_for("a check has run", lambda: not is_marked(fleet, ref), within=900)
     assert fleet.is_ready(ref)
     assert ledger_keys.MISSING_RESOURCES not in annotations_of(fleet.env.get(*ref))
     fleet.delete_machine(ref)
     fleet.wait_until_destroyed(ref)
 
 
-def test_restore_does_not_count_as_the_first_of_two_checks(fleet: Fleet) -> None:
-    ref, _ = fleet.machines
-    env = fleet.env
-    backup_file.restore(env, take(fleet))
-    fleet.run(600)
-    assert is_marked(fleet, ref)
-    actions.cut_off_node(env, ref, True)
-    actions.respond_not_found(env, ref, 170)
-    assert not fleet.run(
-        600, until=lambda: "Terminated" in env.status_and_reason(*ref, "InfrastructureHealthy")
-    )
-    assert env.cloud.tracked(ref, "server")
+@pytest.fixture
+def pool(module_env: CheckedEnvironment) -> Fleet:
+    return Fleet(module_env, PLAIN_VMS, size=0, members=2)
 
 
-def test_miss_from_before_the_backup_does_not_count_as_the_first_of_two_checks(fleet: Fleet) -> None:
-    ref, _ = fleet.machines
-    lose_contact(fleet, ref, JOB_SECONDS + 5)
-    fleet.run(JOB_SECONDS + 10)
-    file = take(fleet)
-    fleet.run(600)
-    backup_file.restore(fleet.env, file)
-    actions.respond_not_found(fleet.env, ref, 170, "server")
-    assert not fleet.run(600, until=lambda: health(fleet, ref) == "False/InstanceTerminated")
-    assert not is_marked(fleet, ref)
-    assert_recovers(fleet, ref)
+def miss_member(pool: Fleet, ref: ObjectRef, seconds: float) -> None:
+    """Let one check miss the server of a member whose Node is down. The host is wrong for `seconds`."""
+    power_off(pool, ref)
+    actions.respond_not_found(pool.env, ref, seconds, "server")
+    pool.wait_for("a check misses the server", lambda: ref in pool.env.cloud.misses, 150)
 
 
-def test_check_time_in_a_restored_state_does_not_count_as_a_second_check(fleet: Fleet) -> None:
-    ref, _ = fleet.machines
-    env = fleet.env
-    fleet.stop_remediation(ref)
-    lose_contact(fleet, ref, 600)
-    fleet.run(JOB_SECONDS + 10)
+def test_restore_does_not_count_as_the_first_of_two_checks(pool: Fleet) -> None:
+    members = pool.members
+    backup_file.restore(pool.env, take(pool))
+    pool.run(600)
+    miss_member(pool, members[0], 170)
+    pool.run(600)
+    assert pool.members == members
+
+
+def test_miss_from_before_the_backup_does_not_count_as_the_first_of_two_checks(pool: Fleet) -> None:
+    members = pool.members
+    miss_member(pool, members[0], 150)
+    file = take(pool)
+    pool.run(600)
+    backup_file.restore(pool.env, file)
+    actions.respond_not_found(pool.env, members[0], 170, "server")
+    pool.run(600)
+    assert pool.members == members
+
+
+def test_check_time_in_a_restored_state_does_not_count_as_a_second_check(pool: Fleet) -> None:
+    env, members = pool.env, pool.members
+    pool.stop_remediation(members[0])
+    miss_member(pool, members[0], 900)
+    pool.run(5)
     env.advance(300)  # Only a late check stores its time.
-    fleet.wait_for("the loss", lambda: health(fleet, ref) == "False/InstanceTerminated", within=60)
-    assert env.state_of(ref).document["outputs"]["captf_missing"]["value"]["checked"]
-    backup_file.restore(env, take(fleet))
+    pool.wait_for("a late check", lambda: "checked" in str(env.state_of(POOL_REF).document["outputs"]), 60)
+    backup_file.restore(env, take(pool))
     env.cloud.api_down = True
-    assert not fleet.run(300, until=lambda: health(fleet, ref) == "False/InstanceTerminated")
+    assert not pool.run(300, until=lambda: pool.members != members)
 
 
 def test_vm_that_was_deleted_since_the_backup_is_replaced_without_a_person(fleet: Fleet) -> None:
     ref, _ = fleet.machines
+    fleet.env.cloud.health_checks[ref] = "default"
     file = take(fleet)
     actions.delete_by_hand(fleet.env, ref, "server")
     backup_file.restore(fleet.env, file)

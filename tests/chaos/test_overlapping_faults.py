@@ -115,14 +115,14 @@ def end_doubts_about_names(fleet: Fleet, ref: ObjectRef) -> None:
     """After a restore, another name waits for a user if no Node can show that the VM is the object's own."""
     cloud = fleet.env.cloud
     if reused := cloud.reused_ids.intersection(fleet.env.state_of(ref).ids or ()):
-        cloud.excuse(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
+        cloud.excuse_wait(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
         cloud.reused_ids -= reused
     if cloud.modules[ref].server_type == TYPE_WITH_MAC:
         return  # CAPTF recognizes the object's own servers.
     for server in cloud.tracked(ref, "server"):
         # A member has no Node if its apply has failed and reported no provider ID.
         if cloud.existing[server].machine not in cloud.nodes and cloud.new_names.pop(server, None):
-            cloud.excuse(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
+            cloud.excuse_wait(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
 
 
 def end_faults(fleet: Fleet) -> None:
@@ -199,17 +199,6 @@ def test_deleted_machine_is_not_reported_as_terminated_after_a_fallback(
     check_with_another_module(fleet, ref)
     fleet.delete_machine(ref)
     fleet.wait_until_destroyed(ref)
-
-
-def test_miss_after_the_return_of_the_node_needs_a_second_check(module_env: CheckedEnvironment) -> None:
-    fleet = Fleet(module_env, WITH_NETWORK, size=1)
-    (ref,) = fleet.machines
-    restore_under_another_name(fleet, ref)
-    fleet.run(10)
-    power_off(fleet, ref)
-    fleet.run(CONFIRM_SECONDS + 10)
-    move_while_off(fleet, ref)
-    assert not fleet.replaced
 
 
 def test_member_that_was_missed_before_a_restore_is_replaced(module_env: CheckedEnvironment) -> None:

@@ -185,7 +185,7 @@ def test_terminated_machine_is_reported_and_deleted_after_key_rotations(
     actions.delete_by_hand(ready, MACHINE_REF)
     request_refresh(ready, MACHINE_REF)
     run_normally(ready, 7, seconds=181)
-    assert ready.status_and_reason(*MACHINE_REF, "InfrastructureHealthy") == "False/InstanceTerminated"
+    assert ready.status_and_reason(*MACHINE_REF, "InfrastructureHealthy") == "False/InstanceDegraded"
     actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
     actions.delete(ready, MACHINE_REF)
     run_normally(ready, 7)
@@ -204,9 +204,9 @@ def test_machine_of_an_earlier_release_that_was_terminated_needs_no_person(
     if step == "refresh":
         request_refresh(ready, MACHINE_REF)
         run_normally(ready, 7, seconds=181)
-        assert ready.status_and_reason(*MACHINE_REF, "InfrastructureHealthy") == "False/InstanceTerminated"
+        assert ready.status_and_reason(*MACHINE_REF, "InfrastructureHealthy") == "False/InstanceDegraded"
     actions.delete(ready, MACHINE_REF)
-    run_normally(ready, 7)
+    run_normally(ready, 8, seconds=661)
     assert not ready.has_finalizer(MACHINE_REF)
 
 
@@ -215,9 +215,9 @@ def test_verified_values_survive_a_restore(env: CheckedEnvironment) -> None:
     actions.restore_backup(env, CLUSTER_REF, RestoreOptions())
     run_normally(env, 1)
     actions.delete_by_hand(env, CLUSTER_REF)
-    actions.delete(env, CLUSTER_REF)
+    request_refresh(env, CLUSTER_REF)
     run_normally(env, 2)
-    assert not env.has_finalizer(CLUSTER_REF)
+    assert env.status_and_reason(*CLUSTER_REF, "InfrastructureHealthy") == "False/InstanceTerminated"
 
 
 def test_identity_switch_within_the_account_does_not_delay_other_changes(ready: CheckedEnvironment) -> None:

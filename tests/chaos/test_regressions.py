@@ -92,7 +92,7 @@ def test_false_not_found_after_the_plan_of_a_destroy_is_a_known_issue(env: Check
     env.runner.finish(job)
     env.checked_reconcile(CLUSTER_REF)
     assert not env.has_finalizer(CLUSTER_REF)
-    assert env.cloud.excused == {(KnownIssue.SINGLE_NOT_FOUND, CLUSTER_REF.name)}
+    assert env.cloud.excused == {(KnownIssue.NOT_FOUND_AFTER_PLAN, CLUSTER_REF.name)}
 
 
 def test_removed_finalizer_also_gives_up_what_the_running_apply_creates(env: CheckedEnvironment) -> None:
@@ -507,4 +507,10 @@ def test_ready_node_protects_a_missed_and_renamed_vm_only_while_its_cluster_exis
     run = env.run_of(env.running_job(MACHINE_REF.name))
     actions.finish_job(env, MACHINE_REF, "succeeded")
     env.checked_reconcile(MACHINE_REF)
-    assert bool(run.blocked) == has_cluster
+    assert run.blocked
+    for _ in range(2):
+        actions.advance_time(env, MACHINE_REF, 661)
+        env.settle(*MACHINE_REF)
+        actions.finish_job(env, MACHINE_REF, "succeeded")
+    assert not env.cloud.tracked(MACHINE_REF)
+    assert bool(env.cloud.left_running) != has_cluster

@@ -11,11 +11,11 @@ import pytest
 from tests.chaos import actions, backup_file
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ObjectRef
-from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet, Shape
-from tests.chaos.test_false_reasons import find_in_second_check, lose_contact
+from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.test_false_reasons import lose_contact
 from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, restore_under_another_name, servers
 from tests.chaos.test_overlapping_faults import move_while_off, power_off, power_on
-from tests.chaos.test_workflows import BACKOFF_SECONDS, health
+from tests.chaos.test_workflows import BACKOFF_SECONDS
 from tests.support.command_line import CommandLine
 
 from captf_controllers.api import ledger_keys
@@ -106,19 +106,27 @@ def test_stopped_vm_with_another_name_is_kept(fleet: Fleet, situation: Situation
 def test_missed_and_renamed_vm_is_destroyed_only_if_a_check_has_stored_its_return(
     fleet: Fleet, check_succeeds: bool
 ) -> None:
-    """The documented limit: after a check that fails before it stores the state, the VM still counts as missed."""
+    """After a check that fails before it stores the state, the VM still counts as missed. A note then names it."""
     env = fleet.env
     fleet.stop_remediation(M1)
     lose_contact(fleet, M1, JOB_SECONDS + 5)
     fleet.run(JOB_SECONDS + 10)
-    find_in_second_check(fleet, M1, succeeds=check_succeeds)
+    actions.request_run(env, M1, "refresh", "1")
+    fleet.wait_for("another check starts", lambda: env.unfinished_jobs(M1), REFRESH_SECONDS)
+    (job,) = env.unfinished_jobs(M1)
+    env.runner.start(job)
+    assert not env.run_of(job).observation.missing
+    env.runner.finish(job, "succeeded" if check_succeeds else "failed")
 
     (server,) = servers(fleet, M1)
     rename(fleet, M1)
     fleet.delete_machine(M1)
+    if check_succeeds:  # Without serials, only the Node can show whose VM this is.
+        fleet.run(BACKOFF_SECONDS)
+        assert "stored name" in env.condition(*M1, "ApplyJobSucceeded")["message"]
+        env.cloud.new_names.clear()
     fleet.wait_until_destroyed(M1)
-    (destroy,) = (run for run in env.cloud.runs.values() if run.op == "destroy")
-    assert (server in destroy.state.ids) == check_succeeds
+    assert env.cloud.left_running == (set() if check_succeeds else {server})
 
 
 @situations
@@ -161,24 +169,6 @@ def test_destroy_without_a_refresh_stops_for_another_name(fleet: Fleet, situatio
     assert cloud.tracked(M1, "disk")
 
 
-def test_checks_from_before_the_return_of_a_node_replace_no_machine(
-    module_env: CheckedEnvironment, shape: Shape
-) -> None:
-    fleet = Fleet(module_env, shape, size=1)
-    cloud = fleet.env.cloud
-    fleet.stop_remediation(M1)
-    cloud.offline.update(servers(fleet, M1))
-    fleet.run(REPLACEMENT_SECONDS)
-    assert health(fleet, M1) == "False/InstanceTerminated"
-    cloud.offline.clear()
-    rename(fleet, M1)
-    actions.update_node(fleet.env, M1)
-    shut_down_before_a_check_succeeds(fleet)
-    cloud.health_checks[M1] = "stateful"
-    fleet.run(REPLACEMENT_SECONDS)
-    assert fleet.replaced == {}
-
-
 @pytest.mark.parametrize("earlier", [None, *situations.args[1]])
 def test_missed_vm_whose_node_never_returns_is_replaced_although_its_id_is_reused(
     fleet: Fleet, earlier: Situation | None
@@ -192,6 +182,7 @@ def test_missed_vm_whose_node_never_returns_is_replaced_although_its_id_is_reuse
     cloud.misses.pop(M1, None)
     fleet.wait_for("a check misses the VM", lambda: M1 in cloud.misses, BACKOFF_SECONDS)
     cloud.reused_ids.update(deleted)
+    cloud.health_checks[M1] = "default"
     fleet.wait_until_destroyed(M1, within=REPLACEMENT_SECONDS)
     assert M1 in fleet.replaced
 

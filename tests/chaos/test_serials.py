@@ -194,13 +194,13 @@ def end_doubts_about_serials(fleet: Fleet) -> None:
         names = stored_names(fleet, ref)
         assert STRANGER not in names.values(), f"{ref.name} has adopted another VM"
         if cloud.reused_before_a_miss & cloud.reused_ids & names.keys():
-            cloud.excuse(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
+            cloud.excuse_wait(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
     cloud.reused_ids -= cloud.reused_before_a_miss
     for server in cloud.new_interfaces.keys() & cloud.existing.keys():
         # A member has no Node if its apply has failed and reported no provider ID.
         machine = cloud.existing[server].machine
         if machine not in cloud.nodes and cloud.new_names.pop(server, None):
-            cloud.excuse(KnownIssue.RENAMED_AFTER_RESTORE, machine.name)
+            cloud.excuse_wait(KnownIssue.RENAMED_AFTER_RESTORE, machine.name)
 
 
 @pytest.mark.parametrize("seed", range(chaos_profile(4).max_examples))

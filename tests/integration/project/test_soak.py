@@ -45,7 +45,9 @@ from tests.chaos.known_issues import KnownIssue
 @pytest.mark.parametrize("seed", range(2))
 def test_sequence(env, seed):
     for name in ("m1", "m2", "m2"):
-        env.cloud.excuse(KnownIssue.RENAMED_VM, name)
+        env.cloud.excuse(KnownIssue.MISSED_MEMBER, name)
+    if seed % 2:
+        env.cloud.waits_for_person |= {"one reason", "another reason"}
 """
 
 
@@ -98,11 +100,12 @@ def test_search_ends_at_the_first_failure_on_request():
 
 def test_report_adds_up_the_excused_harms_of_each_known_issue():
     rounds = [
-        soak.Round(soak.SEQUENCES, 50, [], {"rare": 0, "frequent": 2}),
-        soak.Round(soak.SEQUENCES, 10, ["pytest failed"], {"rare": 0, "frequent": 1}),
+        soak.Round(soak.SEQUENCES, 50, [], {"rare": 0, "frequent": 2}, 4),
+        soak.Round(soak.SEQUENCES, 10, ["pytest failed"], {"rare": 0, "frequent": 1}, 1),
     ]
-    assert soak.report(rounds).splitlines()[-4:] == [
+    assert soak.report(rounds).splitlines()[-5:] == [
         "The search has ended. Sequences: 60. Other randomized tests: 0. Failures: 1.",
+        "Sequences that ended waiting for a person: 5.",
         "Excused harms for each known issue in docs/known-issues.md:",
         "      3  frequent",
         "      0  rare",
@@ -113,7 +116,8 @@ def test_round_counts_the_harms_that_its_sequences_excuse():
     Path("tests/chaos/conftest.py").write_text((ROOT / "tests/chaos/conftest.py").read_text())
     Path("tests/chaos/test_random.py").write_text(EXCUSING_TESTS)
     result = soak.run_round(soak.SEQUENCES, [], seconds=600)
-    assert result.excused == dict.fromkeys(KnownIssue, 0) | {KnownIssue.RENAMED_VM: 4}
+    assert result.excused == dict.fromkeys(KnownIssue, 0) | {KnownIssue.MISSED_MEMBER: 4}
+    assert result.waiting == 1
 
 
 def test_round_fails_if_its_process_exits_during_a_test():

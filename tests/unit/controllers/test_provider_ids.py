@@ -30,7 +30,7 @@ def test_absent_provider_id_stays_until_its_removal_is_certain(
         may_be_other_code=may_be_other_code,
         may_be_outdated=may_be_outdated,
         has_missing=has_missing,
-        ready={"ready", "listed"},
+        in_use={"ready", "listed"},
         unconfirmed={"unconfirmed"},
     )
     assert result == kept
