@@ -16,6 +16,7 @@ import msgspec
 from cachetools import LRUCache
 
 from captf_controllers.api import storage_keys
+from captf_controllers.api.stored_json import try_decode
 from captf_controllers.api.workspace import OPERATIONS, Operation, OperationFailures
 from captf_controllers.delays import RETRY, jitter_ns
 from captf_controllers.jobs.outcomes import FinishedJob, newest_finished
@@ -25,7 +26,6 @@ from captf_controllers.jobs.views import (
     JobView,
     newest_created_first,
     next_attempt,
-    try_decode,
 )
 from captf_controllers.state.adoption import Writer, hash_to_record
 from captf_runtime.objects import format_time

@@ -9,12 +9,13 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from enum import Enum
 from hashlib import sha256
-from typing import Annotated, Any, Final, Literal, TypeVar
+from typing import Annotated, Any, Final, Literal
 
 import msgspec
 
 from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import WORKLOAD_KINDS
+from captf_controllers.api.stored_json import try_decode
 from captf_controllers.api.workspace import OPERATIONS, Operation
 from captf_controllers.jobs.drain_label import WAIT_COMPLETED
 from captf_controllers.json_paths import mapping_at
@@ -44,7 +45,6 @@ SIDECAR_CONTAINER: Final = "runner"
 """Name of the container that serves the state."""
 
 _EPOCH: Final = datetime.fromtimestamp(0, UTC)
-_T = TypeVar("_T")
 
 
 class JobFingerprints(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -467,14 +467,6 @@ def _start_error(status: Mapping[str, Any]) -> str:
 
 def _attempt(text: str) -> int | None:
     return int(text) if text.isascii() and text.isdigit() and 0 < int(text) < 2**31 else None
-
-
-def try_decode(text: str | None, type_: type[_T]) -> _T | None:
-    """Decode JSON text as the given type. Return None if the text is empty, malformed or of another type."""
-    try:
-        return msgspec.json.decode(text, type=type_) if text else None
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
-        return None
 
 
 def _conditions(status: Mapping[str, Any], value: str) -> dict[str, Object]:

@@ -22,9 +22,10 @@ from msgspec.structs import replace
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import storage_keys
+from captf_controllers.api.stored_json import try_decode
 from captf_controllers.api.workspace import MAX_REQUEST_VALUE, Operation, RequestType, RunRequest
 from captf_controllers.jobs.operations import BACKGROUND
-from captf_controllers.jobs.views import JobView, fingerprint, try_decode
+from captf_controllers.jobs.views import JobView, fingerprint
 from captf_controllers.json_paths import mapping_at
 from captf_controllers.observe.evidence import Evidence
 from captf_runtime.objects import Object, annotations_of

@@ -152,13 +152,17 @@ def retry_on_conflict(
     Raises:
         Conflict: All five attempts conflicted.
     """
+
+    def sleep(seconds: float) -> None:
+        clock.sleep(seconds)
+
     retrying = Retrying(
         retry=retry_if_exception(
             lambda error: isinstance(error, Conflict) and error.kind == "resource-version"
         ),
         wait=lambda _state: CONFLICT_DELAY + draw(0.0, CONFLICT_JITTER * CONFLICT_DELAY),
         stop=stop_after_attempt(CONFLICT_ATTEMPTS),
-        sleep=clock.sleep,
+        sleep=sleep,
         reraise=True,
     )
     return retrying(fn)
