@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import json
 import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
 
 import pytest
 from tests.e2e.cluster import Report, condition, is_true, status
@@ -18,8 +21,9 @@ from tests.e2e.real_cluster import (
     needs_two_versions,
     node_of,
 )
-from tests.e2e.workloads import NAMESPACE, call_service, protected_pod
+from tests.e2e.workloads import NAMESPACE, call_service, protected_deployment, protected_pod, ready_pods
 
+from captf_controllers.api.names import is_member_name
 from captf_runtime.objects import Object, annotations_of, name_of
 
 pytestmark = pytest.mark.real_nodes
@@ -197,6 +201,81 @@ def test_dead_containers_are_reported_and_replaced(real: RealCluster, report: Re
 
 
 @pytest.mark.on_request
+def test_edit_rolls_through_the_pool_and_a_broken_image_removes_no_member(
+    real: RealCluster, pod_image: str, report: Report, tmp_path: Path
+) -> None:
+    name = f"{real.name}-workers"
+    target = f"terraformmachinepool/{name}"
+    ready_nodes: list[int] = []
+    available_pods: list[int] = []
+
+    def pool() -> Object:
+        return real.management.get("terraformmachinepool", real.namespace, name) or {}
+
+    def members() -> set[str]:
+        return set(real.machines(POOL_MEMBERS))
+
+    def until(what: str, check: Callable[[], object]) -> None:
+        """Wait, and record the pool's capacity. An assertion would only make the wait go on."""
+
+        def measure_and_check() -> object:
+            nodes = [one for one in real.workload.list("node") if is_member_name(name, name_of(one))]
+            ready_nodes.append(
+                sum(is_true(one, "Ready") and not one["spec"].get("unschedulable") for one in nodes)
+            )
+            available_pods.append(ready_pods(real.workload))
+            return check()
+
+        real.management.until(what, measure_and_check)
+
+    report("the pool grows to three members, each with a pod under a PodDisruptionBudget")
+    real.kubectl("scale", f"machinepool/{name}", "--replicas=3")
+    real.until_running(POOL_MEMBERS, 3)
+    old = members()
+    with protected_deployment(real.workload, pod_image, 3, avoid=real.nodes() - old):
+        report("an edit of a variable, with rolloutStrategy: RollingUpdate")
+        edit = {"rolloutStrategy": "RollingUpdate", "variables": {"bootstrap_timeout_seconds": 777}}
+        real.patch(target, {"spec": edit})
+        until("three members are outdated", lambda: status(pool()).get("staleMembers") == 3)
+        report(real.kubectl("get", target))
+        for left in (2, 1, 0):
+            until(f"{left} old members are left", lambda left=left: len(old & members()) <= left)
+        until("the rollout has ended", lambda: is_true(pool(), "MembersReady"))
+        new = members()
+        assert (len(new), status(pool()).get("staleMembers")) == (3, None)
+        for member in new:
+            assert " 777 " in docker("exec", member, "cat", "/etc/systemd/system/captf-bootstrap.service")
+
+        with image_with_broken_kubeadm(tmp_path) as image:
+            report("an edit with a node image whose kubeadm fails")
+            real.patch(target, {"spec": {"variables": {"image": image}}})
+            until(
+                "the bootstrap of the new member has failed",
+                lambda: (
+                    "The bootstrap failed" in condition(pool(), "InfrastructureHealthy").get("message", "")
+                ),
+            )
+            (broken,) = members() - new
+            until("MembersReady names it", lambda: broken in condition(pool(), "MembersReady")["message"])
+            explanation = real.captf("why", "machine", broken)
+            report(f"captf why machine {broken}\n{explanation}")
+            assert f"member {broken} is not ready" in explanation
+
+            report("the edit is undone")
+            real.patch(target, {"spec": {"variables": {"image": None}}})
+            until(
+                "only the broken member is removed",
+                lambda: members() == new and is_true(pool(), "MembersReady"),
+            )
+        assert real.node_containers() == real.nodes()
+    assert min(ready_nodes) >= 3
+    assert min(available_pods) >= 2
+
+    real.kubectl("scale", f"machinepool/{name}", "--replicas=1")
+    real.until_running(POOL_MEMBERS, 1)
+
+
+@pytest.mark.on_request
 def test_failed_kubeadm_run_is_reported(real: RealCluster, report: Report) -> None:
     report("a Machine whose kubeadm configuration is invalid")
     real.management.apply(json.dumps({"apiVersion": "v1", "kind": "List", "items": broken_machine(real)}))
@@ -212,6 +291,23 @@ def test_failed_kubeadm_run_is_reported(real: RealCluster, report: Report) -> No
     real.kubectl("delete", "machine/broken", "--wait=false")
     real.management.until("the Machine is deleted", lambda: "broken" not in real.machines())
     assert "broken" not in real.containers()
+
+
+@contextmanager
+def image_with_broken_kubeadm(folder: Path) -> Iterator[str]:
+    """Create a node image that boots, but cannot join a cluster. Remove it after a successful scenario."""
+    image = "captf-e2e/broken-node:latest"
+    kubeadm = folder / "kubeadm"
+    kubeadm.write_text("#!/bin/sh\nexit 1\n")
+    kubeadm.chmod(0o755)
+    container = docker("create", f"kindest/node:{NEW_VERSION}").strip()
+    try:
+        docker("cp", str(kubeadm), f"{container}:/usr/local/bin/kubeadm")
+        docker("commit", container, image)
+    finally:
+        docker("rm", "--volumes", container)
+    yield image
+    docker("rmi", image)
 
 
 def coredns_version() -> str:

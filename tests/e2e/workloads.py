@@ -67,6 +67,47 @@ def call_service(workload: Cluster, image: str, *, client_node: str, server_node
 
 
 @contextmanager
+def protected_deployment(workload: Cluster, image: str, replicas: int, *, avoid: set[str]) -> Iterator[None]:
+    """Run the Deployment `spread` with one pod per node, except on `avoid`. Its budget allows one eviction."""
+    metadata = {"name": "spread", "namespace": NAMESPACE}
+    selector = {"matchLabels": {"app": "spread"}}
+    host = "kubernetes.io/hostname"
+    required = "requiredDuringSchedulingIgnoredDuringExecution"
+    elsewhere = {"matchExpressions": [{"key": host, "operator": "NotIn", "values": sorted(avoid)}]}
+    template = {
+        "metadata": {"labels": selector["matchLabels"]},
+        "spec": {
+            "terminationGracePeriodSeconds": 1,
+            "containers": [{"name": "main", "image": image, "command": ["sleep", "infinity"]}],
+            "affinity": {
+                "nodeAffinity": {required: {"nodeSelectorTerms": [elsewhere]}},
+                "podAntiAffinity": {required: [{"labelSelector": selector, "topologyKey": host}]},
+            },
+        },
+    }
+    deployment = {
+        "apiVersion": "apps/v1",
+        "kind": "Deployment",
+        "metadata": metadata,
+        "spec": {"replicas": replicas, "selector": selector, "template": template},
+    }
+    budget = {
+        "apiVersion": "policy/v1",
+        "kind": "PodDisruptionBudget",
+        "metadata": metadata,
+        "spec": {"minAvailable": replicas - 1, "selector": selector},
+    }
+    with applied(workload, deployment, budget):
+        workload.until("all pods are Ready", lambda: ready_pods(workload) == replicas)
+        yield
+
+
+def ready_pods(workload: Cluster) -> int:
+    """Return the number of Ready pods of `protected_deployment`."""
+    return int(status(workload.get("deployment", NAMESPACE, "spread")).get("readyReplicas", 0))
+
+
+@contextmanager
 def protected_pod(workload: Cluster, image: str, node: str, *, simulated: bool = False) -> Iterator[None]:
     """Run the pod `protected` on a node. A PodDisruptionBudget blocks its eviction while the context is open.
 
