@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 
 from captf_controllers.json_paths import json_object
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs
-from captf_controllers.runner.redaction import Redactor, add_credential, add_variables
+from captf_controllers.runner.redaction import MIN_BULK_LINE_BYTES, Redactor, add_credential, add_variables
 
 
-def build_redactor(ledger: Ledger, credentials: Mapping[str, bytes]) -> Redactor:
-    """Return a redactor for the credentials, and for the secrets of every apply that may have written the state.
+def build_redactor(ledger: Ledger, credentials: Mapping[str, bytes], in_state: Iterable[str]) -> Redactor:
+    """Return a redactor for the credentials, the state's secrets, and those of each apply that may have written it.
 
     It follows the same rules as the runner does for the pod's log.
     """
@@ -21,6 +21,8 @@ def build_redactor(ledger: Ledger, credentials: Mapping[str, bytes]) -> Redactor
         add_variables(redactor, json_object(files.main) or {}, json_object(files.tfvars) or {})
     for name, value in credentials.items():
         add_credential(redactor, name, value.decode(errors="replace"))
+    for secret in in_state:
+        redactor.add(secret, line_minimum=MIN_BULK_LINE_BYTES)
     return redactor
 
 

@@ -26,6 +26,7 @@ import msgspec
 from captf_controllers.api import names, reasons, storage_keys
 from captf_controllers.runner import keys
 from captf_controllers.runner.state.chunks import CHUNK_BYTES, unpack
+from captf_controllers.state.quoted_secrets import find_quoted_secrets
 from captf_runtime.objects import Object, annotations_of, name_of
 
 DATA_KEY: Final = keys.STATE_DATA
@@ -104,6 +105,7 @@ class State:
         inputs_hash: The hash of the inputs that produced the state, or "" if none is recorded.
         surplus: The number of trailing chunks that are left over from an older, larger state.
         decompressed_bytes: The size of the JSON document.
+        quoted_secrets: The values of sensitive attributes that occur in the exports or in the text of the health.
     """
 
     serial: int
@@ -116,6 +118,7 @@ class State:
     inputs_hash: str
     surplus: int = 0
     decompressed_bytes: int = 0
+    quoted_secrets: frozenset[str] = field(default=frozenset(), repr=False)
 
     @property
     def size_warning(self) -> str:
@@ -369,6 +372,7 @@ class _Output(Entry):
 
 class _Resource(Entry):
     mode: str = ""
+    instances: msgspec.Raw = msgspec.Raw(b"[]")
 
 
 class _Document(msgspec.Struct):
@@ -435,7 +439,16 @@ def parse_payload(payload: Payload) -> State:
         inputs_hash=annotations_of(base).get(storage_keys.INPUTS_HASH, ""),
         surplus=surplus,
         decompressed_bytes=len(content),
+        quoted_secrets=_quoted_secrets(document),
     )
+
+
+def _quoted_secrets(document: _Document) -> frozenset[str]:
+    outputs = document.outputs or {}
+    exports, health = (
+        bytes(outputs[name].value) if name in outputs else b"" for name in ("exports", "health")
+    )
+    return find_quoted_secrets(exports, health, (resource.instances for resource in document.resources or ()))
 
 
 def metadata_of(secret: Mapping[str, Any]) -> Object:
