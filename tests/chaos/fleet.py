@@ -149,7 +149,12 @@ class Fleet:
     # Cluster API
 
     def add_machine(
-        self, *, joins: bool = True, module: Module | None = None, health_check: HealthCheck = "stateful"
+        self,
+        *,
+        joins: bool = True,
+        module: Module | None = None,
+        health_check: HealthCheck = "stateful",
+        **spec: object,
     ) -> ObjectRef:
         cloud = self.env.cloud
         ref = ObjectRef("TerraformMachine", f"m{len(cloud.modules)}")
@@ -157,7 +162,7 @@ class Fleet:
         cloud.health_checks[ref] = health_check
         if joins:
             cloud.nodes.add(ref)
-        self.env.add(*ref, **_spec_for(cloud.modules[ref]))
+        self.env.add(*ref, **_spec_for(cloud.modules[ref]), **spec)
         self.env.client.patch(MACHINE, ref.name, {"metadata": {"finalizers": [MACHINE_FINALIZER]}}, TEAM)
         return ref
 
