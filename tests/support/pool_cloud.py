@@ -53,6 +53,8 @@ class CloudPool(MemberPool):
     def __init__(self, harness: Harness, failure: Failure = "rejected") -> None:
         super().__init__(harness)
         self.failure = failure
+        #: The error of each failed creation, as the runner reports it.
+        self.creation_error = NO_CAPACITY
         self.full_zones: set[str] = set()
         #: The members whose instances cannot be created, and those whose instances cannot be destroyed.
         self.broken: set[str] = set()
@@ -195,7 +197,7 @@ class CloudPool(MemberPool):
         self._in_state = {*self.servers, *self._tainted}
         if not failed:
             self._outputs = pool_outputs(wanted)
-        errors = [f"{address(name)}: {NO_CAPACITY}" for name in failed]
+        errors = [f"{address(name)}: {self.creation_error}" for name in failed]
         errors += (f"{address(name)}: the server is protected" for name in stuck)
         outcome: Any = "failed" if errors else "succeeded"
         tail = errors[0].partition(": ")[2] if errors else ""

@@ -91,7 +91,9 @@ def user(tenant: Tenant, tmp_path: Path) -> Administrator:
     return Administrator(tenant, tmp_path)
 
 
-@pytest.mark.parametrize(("runtime", "fault"), [("default", "cancelled"), ("tofu", "crash")])
+@pytest.mark.parametrize(
+    ("runtime", "fault"), [("default", "cancelled"), ("default", "no response"), ("tofu", "crash")]
+)
 def test_lost_provider_holds_the_machine_until_a_user_confirms(
     user: Administrator, runtime: str, fault: Fault
 ) -> None:
@@ -156,7 +158,7 @@ def test_shared_vm_is_reported_and_survives_the_advice(user: Administrator) -> N
     assert "hv://100 also belongs to TerraformMachine m1" in second.wait_event("ConditionChanged")
     assert user.hypervisor.vms() == {100: "m2"}
 
-    assert "Deleting either machine destroys" in user.why(first)["findings"][0]["message"]
+    assert "Deleting either Machine can drain" in user.why(first)["findings"][0]["message"]
     user.run(first, user.advice(first, "leave the instance to the other machine"))
     with pytest.raises(NotFound):
         user.tenant.client.get(MACHINE, "m1", user.tenant.namespace)

@@ -6,8 +6,8 @@ import json
 from pathlib import Path
 
 import pytest
-from tests.system.hypervisor import PROVIDER, Hypervisor, write_mirror, write_runtime_without_tls
-from tests.system.module_image import ModuleImage
+from tests.system.hypervisor import PROVIDER, Fault, Hypervisor, write_mirror, write_runtime_without_tls
+from tests.system.module_image import ModuleImage, contract_inputs, render
 
 from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.terraform.diagnostics import UiReader
@@ -75,3 +75,37 @@ def test_each_creation_without_a_result_is_recognized(image: VmImage) -> None:
     for line in output.read_text().splitlines():
         ui.read(line)
     assert ui.unknown_outcome == set(map(address, lost))
+
+
+def test_pool_names_only_the_member_whose_creation_got_no_response(tmp_path: Path) -> None:
+    image = VmImage(tmp_path, find_runtime())
+    faults: dict[str, Fault] = {
+        "pool-bbbbb": "no response",
+        "pool-ccccc": "no address",
+        "pool-ddddd": "unreachable",
+    }
+    for name, fault in faults.items():
+        image.hypervisor.inject(name, fault)
+    values = contract_inputs("machine") | {"hypervisor": str(image.hypervisor.folder), "names": [*faults]}
+    members = {"captf_members": {name: {} for name in faults}}
+    image.write_root(render("machine", values, image.backend), values | members)
+    ran = image.run("apply")
+    first, *others = ran.error["resources"]
+    assert first == f"{address('pool-bbbbb')}: the creation got no response"
+    assert sorted(others) == [
+        f"{address(name)}: Cannot create the VM" for name in ("pool-ccccc", "pool-ddddd")
+    ]
+    assert address("pool-bbbbb") in ran.result["failedCreations"]
+
+
+@pytest.mark.parametrize("has_cleanup", [True, False])
+def test_failed_provisioner_is_reported_only_if_the_taint_skips_its_cleanup(
+    tmp_path: Path, has_cleanup: bool
+) -> None:
+    image = VmImage(tmp_path, find_runtime())
+    cleanup = 'provisioner "local-exec" {\nwhen = destroy\ncommand = "true"\n}\n' * has_cleanup
+    (image.module / "registration.tf").write_text(
+        f'resource "terraform_data" "registration" {{\nprovisioner "local-exec" {{ command = "exit 1" }}\n{cleanup}}}\n'
+    )
+    reported = image.run("apply").result.get("failedCreations", [])
+    assert reported == ["module.role.terraform_data.registration"] * has_cleanup

@@ -19,8 +19,8 @@ AWAITING_NODE: Final = "AwaitingNode"
 #: The plan deletes, replaces or forgets VMs that may be in use.
 ENDS_VMS: Final = "EndsVMs"
 
-# OutputsValid
-#: Another healthy machine of the cluster has the same provider ID.
+# OutputsValid and Deleting
+#: Another machine of the cluster has the same provider ID.
 SHARED_INSTANCE: Final = "SharedInstance"
 
 # MemberNotReady
@@ -49,6 +49,8 @@ NAMESPACE_TERMINATING: Final = "NamespaceTerminating"
 AWAITING_RESCUE: Final = "AwaitingRescue"
 #: The destroy would delete a resource that a user wanted to remove from the state.
 STALE_EDIT: Final = "StaleEdit"
+#: A pool's member may have a VM that the state does not list.
+UNANSWERED_CREATION: Final = "UnansweredCreation"
 NOT_STARTED: Final = "NotStarted"
 STEP_REJECTED: Final = "StepRefused"
 

@@ -20,7 +20,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal
 
-from captf_controllers.api import reasons
+from captf_controllers.api import causes, reasons
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.observe import waits
 from captf_controllers.observe.evidence import DRAIN_BLOCKED, NO_CREDENTIALS, NO_INPUTS, TERMINATING, Facts
@@ -126,6 +126,8 @@ def decide_blocked(
         TERMINATING: f"it waits for its credentials: {blocker.detail}",
         NO_INPUTS: "the durable inputs Secret is missing",
         reasons.DESTROY_FAILED: "the applied values are unknown",
+        causes.SHARED_INSTANCE: "another machine has the same instance",
+        causes.UNANSWERED_CREATION: "a member may have an untracked VM",
     }.get(blocker.reason)
     if blocker.cause == DRAIN_BLOCKED:
         why = "the drain of its members is blocked"

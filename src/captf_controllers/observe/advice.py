@@ -217,6 +217,8 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.DELETING, causes.STALE_EDIT): _held(
         "an edit of the state is outdated", do.DROP_EDIT, do.LIST_RESOURCES, *_GIVE_UP
     ),
+    (reasons.DELETING, causes.SHARED_INSTANCE): _held("another machine has the same instance", *_IN_USE),
+    (reasons.DELETING, causes.UNANSWERED_CREATION): _held("a member may have an untracked VM", *_NO_DESTROY),
     (reasons.DELETING, reasons.LEFT_BEHIND): _held(
         "clusterctl move may have left the object behind",
         do.INCLUDE_IN_MOVE,
@@ -235,7 +237,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (causes.SHARED_INSTANCE, ""): Advice(
         do.GIVE_UP_SHARED_INSTANCE,
         title="another machine has the same instance",
-        ends="only one healthy machine has this provider ID",
+        ends="only one machine has this provider ID",
     ),
     ("JobRunning", ""): Advice(do.FOLLOW_LOGS, do.DESCRIBE_POD, do.STOP_JOB, do.UNLOCK),
     ("RunLeaseLive", ""): Advice(do.SHOW_LEASE, ends="that Job and its pods have finished"),

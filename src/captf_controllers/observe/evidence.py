@@ -90,6 +90,8 @@ NO_CREDENTIALS: Final = "WaitingForCredentials"
 TERMINATING: Final = causes.NAMESPACE_TERMINATING
 NO_INPUTS: Final = reasons.DURABLE_INPUTS_MISSING
 TOO_LARGE: Final = reasons.INPUTS_TOO_LARGE
+#: The blockers with which a machine or a pool holds its own destroy. Each is also the cause of `Deleting`.
+DESTROY_HOLDS: Final = (causes.SHARED_INSTANCE, causes.UNANSWERED_CREATION)
 
 
 def credentials_blocker(condition: Observation) -> Blocker:

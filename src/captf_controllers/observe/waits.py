@@ -25,6 +25,7 @@ from captf_controllers.observe import messages
 from captf_controllers.observe.advice import options_for
 from captf_controllers.observe.evidence import (
     BLOCKED_DRAIN_MINUTES,
+    DESTROY_HOLDS,
     NO_CREDENTIALS,
     NO_INPUTS,
     TERMINATING,
@@ -264,6 +265,8 @@ def for_blocker(
         condition = messages.deleting(cause, reason, detail)
         if reason == TERMINATING:
             advice = "To destroy from another namespace, use captf rescue."
+    elif reason in DESTROY_HOLDS:
+        condition = messages.deleting(f"{HELD_PREFIX}{detail}", reason, detail)
     elif reason == NO_INPUTS:
         reason = reasons.DESTROY_FAILED
         cause = (
@@ -288,7 +291,7 @@ def recorded_blocker(subject: Subject, conditions: Observations, operation: str)
     Only an attempt shows whether a Job can start, so `captf` reports this result and does not repeat the checks.
     """
     deleting, job = conditions.get(types.DELETING), conditions.get(condition_type(operation))
-    if deleting is not None and deleting.cause in (NO_CREDENTIALS, TERMINATING):
+    if deleting is not None and deleting.cause in (NO_CREDENTIALS, TERMINATING, *DESTROY_HOLDS):
         return Blocker(deleting.cause, deleting.detail)
     if job is None or job.job or job.status == types.TRUE:
         return None

@@ -28,8 +28,9 @@ def _advice(inspection: Inspection, failed: Sequence[str]) -> str:
         return "Delete nothing yet: without a complete and readable state, it is unknown which resources are in use."
     dismiss = inspection.owner.command("annotate", f"{FAILED_CREATIONS}-")
     return (
-        f"{keep} At the provider, delete only the leftovers of the failed attempts. An older resource with the same "
-        f"name or ID may belong to another machine. Then run: {dismiss}"
+        f"{keep} At the provider, delete only the leftovers of the failed attempts, including anything that their "
+        f"provisioners created. An older resource with the same name or ID may belong to another machine. "
+        f"Then run: {dismiss}"
     )
 
 

@@ -82,7 +82,7 @@ def update_members(scope: Scope, client: MemberClient, pool: PoolFacts, listing:
     return Members(
         objects={name: view.obj for name, view in views.items()},
         machines=machines,
-        views={name: view for name, view in views.items() if view.applied or not is_deleting(view.obj)},
+        views={name: view for name, view in views.items() if view.applied or not view.can_be_released},
         postponed=postponed,
     )
 

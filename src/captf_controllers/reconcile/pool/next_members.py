@@ -43,6 +43,7 @@ class Member:
         unhealthy: a MachineHealthCheck asks for the replacement of the Machine.
         needs_person: the Node has been down for a while, and only a user replaces the Machine.
         protected: the Node is not Ready or the instance is in doubt, but the member may have data to keep.
+        may_have_untracked_vm: the request to create the instance got no response. Only a user ends that.
         marked: the Machine has the annotation `cluster.x-k8s.io/delete-machine`.
         outdated: the setting whose change requires the member's replacement, or "".
         removable: the member has a Machine through which it can be drained, or it has no instance.
@@ -62,6 +63,7 @@ class Member:
     unhealthy: bool = False
     needs_person: bool = False
     protected: bool = False
+    may_have_untracked_vm: bool = False
     marked: bool = False
     outdated: str = ""
     removable: bool = True
@@ -110,7 +112,9 @@ def decide(
     active = [one for one in members if one.stage == "active" and one.name not in broken]
     held = [one for one in members if one.stage == "held"]
     never_created = [one for one in members if one.name in broken and one.failures]
-    destroy_failed = [one for one in members if one.stage == "drained" and one.failures]
+    destroy_failed = [
+        one for one in members if one.stage == "drained" and (one.failures or one.may_have_untracked_vm)
+    ]
 
     remove = broken | _surplus(active, replicas, paused=paused)
 
@@ -128,7 +132,7 @@ def decide(
 
 def _replacement_cause(member: Member, domains: Sequence[str], due: Collection[str]) -> str:
     """Return why a member must be replaced at once, or "" if it need not."""
-    if member.stage != "active" or not member.removable:
+    if member.stage != "active" or not member.removable or member.may_have_untracked_vm:
         return ""
     if member.unhealthy:
         return "a MachineHealthCheck found it unhealthy"
@@ -221,6 +225,8 @@ def _spread(members: Iterable[Member], domains: Sequence[str], count: int) -> It
 
 def observe(members: Sequence[Member], changes: Changes, replicas: int) -> Observation:
     """Return the `MembersReady` condition, which names the members that the pool waits for."""
+    if waiting := [one for one in members if one.may_have_untracked_vm]:
+        return _waiting(reasons.MEMBER_NOT_READY, waiting)._replace(cause=causes.NOT_REPLACED)
     for stage, reason in _STAGE_REASONS.items():
         if waiting := [one for one in members if one.stage == stage]:
             return _waiting(reason, waiting)

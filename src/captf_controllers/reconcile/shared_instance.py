@@ -1,0 +1,51 @@
+"""Finds the machines that share an instance in the cache, and holds the destroy of each of them."""
+
+from __future__ import annotations
+
+import heapq
+from contextlib import suppress
+
+from captf_controllers import delays
+from captf_controllers.api import causes, reasons
+from captf_controllers.api.kinds import TERRAFORM_MACHINE
+from captf_controllers.jobs.blocker import Blocker
+from captf_controllers.observe.evidence import Evidence
+from captf_controllers.observe.messages import NAMES_SHOWN
+from captf_controllers.observe.shared_instance import machines_sharing_instance, provider_id_of
+from captf_controllers.reconcile.environment import Environment
+from captf_controllers.state.missing import missing_in
+from captf_controllers.text import join_first
+from captf_runtime.client.errors import NotFound
+from captf_runtime.objects import Object, name_of, namespace_of
+
+#: The most machines with the same provider ID that one reconcile reads. If a module has a constant ID, each machine
+#: would otherwise read all others.
+_MAX_SHARING_MACHINES = 10
+
+
+def find_sharing_machines(env: Environment, machine: Object) -> list[str]:
+    """Return the first names of `machines_sharing_instance`, without a request."""
+    candidates = []
+    for name in heapq.nsmallest(
+        _MAX_SHARING_MACHINES, set(env.same_provider_id(machine)) - {name_of(machine)}
+    ):
+        with suppress(NotFound):
+            candidates.append(env.cache.get(TERRAFORM_MACHINE, name, namespace_of(machine)))
+    return machines_sharing_instance(machine, candidates)[:NAMES_SHOWN]
+
+
+def hold_shared_instance(env: Environment, evidence: Evidence, health: str) -> Blocker | None:
+    """Return a blocker if a machine's destroy would delete the instance of another machine.
+
+    A machine that has lost its own instance shares only a reused ID. The runner spares the other VM in that case.
+    """
+    has_lost_instance = missing_in(evidence.state).addresses or health == reasons.INSTANCE_TERMINATED
+    if evidence.destroy_confirmed or has_lost_instance:
+        return None
+    if not (others := find_sharing_machines(env, evidence.obj)):
+        return None
+    detail = (
+        f"the provider ID {provider_id_of(evidence.obj)} also belongs to TerraformMachine "
+        f"{join_first(others, NAMES_SHOWN)}, whose instance the destroy would delete"
+    )
+    return Blocker(causes.SHARED_INSTANCE, detail, delays.STATE)

@@ -1,0 +1,65 @@
+"""The destroy of a machine is held while another machine has the same instance."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from tests.support.command_line import CommandLine
+from tests.support.deletion_case import Case
+from tests.support.environment import TEAM
+
+from captf_controllers.api.kinds import TERRAFORM_MACHINE
+
+
+@pytest.fixture
+def case(machine_case: Case) -> Case:
+    """A terminating machine with the provider ID of the machine `twin`."""
+    harness = machine_case.harness
+    machine_case.provision()
+    harness.provisioned(machine_case.kind, "twin")
+    harness.restart()
+    harness.env = replace(harness.env, same_provider_id=lambda _: [machine_case.name, "twin"])
+    machine_case.delete()
+    return machine_case
+
+
+@pytest.mark.parametrize(
+    ("health", "held"),
+    [
+        ("Healthy", True),
+        ("InstanceStopped", True),
+        ("InstanceDegraded", False),
+        ("InstanceTerminated", False),
+    ],
+)
+def test_destroy_is_held_only_if_the_other_machine_has_found_the_instance(
+    case: Case, health: str, held: bool
+) -> None:
+    condition = case.harness.condition(case.kind, "twin", "InfrastructureHealthy")
+    status = {"conditions": [condition | {"status": str(health == "Healthy"), "reason": health}]}
+    case.harness.client.patch(TERRAFORM_MACHINE, "twin", {"status": status}, TEAM, subresource="status")
+    case.settle()
+    assert (case.jobs("destroy") == []) == held
+
+
+@pytest.mark.parametrize("step", ["retain", "abandon", "confirm", "delete both"])
+def test_each_step_ends_the_hold(case: Case, captf: CommandLine, step: str) -> None:
+    case.settle()
+    assert "also belongs to TerraformMachine twin" in case.message("Deleting")
+    finding = captf.why(case)["findings"][0]
+    assert (finding["code"], finding["title"]) == (
+        "SharedInstance",
+        "the deletion is held: another machine has the same instance",
+    )
+    match step:
+        case "retain":
+            case.spec(deletionPolicy="Retain")
+        case "abandon":
+            case.annotate(abandon_infrastructure=case.uid)
+        case "confirm":
+            case.annotate(destroy_infrastructure=case.uid)
+        case "delete both":
+            case.harness.client.delete(TERRAFORM_MACHINE, "twin", TEAM, propagation_policy="Background")
+    case.settle()
+    assert case.released if step in ("retain", "abandon") else case.job("destroy")

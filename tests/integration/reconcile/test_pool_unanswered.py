@@ -1,0 +1,80 @@
+"""A member whose creation got no response is held until a user confirms, and the rest of its pool keeps working."""
+
+from __future__ import annotations
+
+import pytest
+from tests.support.environment import TEAM, Harness
+from tests.support.pool_cloud import CloudPool
+from tests.support.pool_machines import NAME, POOL
+
+from captf_controllers.api.annotations import CONFIRM_NO_RESOURCES
+from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE_POOL_MACHINE
+from captf_controllers.runner.report.unanswered import NO_RESPONSE
+from captf_runtime.objects import annotations_of, is_deleting
+
+
+@pytest.fixture
+def pool(harness: Harness) -> CloudPool:
+    """A pool with a running member, and with one whose creation has timed out. The cloud has recovered since."""
+    pool = CloudPool(harness)
+    pool.start(1, "ab")
+    pool.run_until_ready()
+    pool.full_zones = {"b"}
+    pool.creation_error = NO_RESPONSE.removeprefix(": ")
+    pool.change(replicas=2)
+    pool.run(3)
+    pool.full_zones = set()
+    return pool
+
+
+def confirm(pool: CloudPool, member: str, message: str) -> None:
+    job = pool.members()[member]["status"]["unansweredJob"]
+    assert f"{member} --overwrite {CONFIRM_NO_RESOURCES}={job}" in message
+    patch = {"metadata": {"annotations": {CONFIRM_NO_RESOURCES: job}}}
+    pool.harness.client.patch(TERRAFORM_MACHINE_POOL_MACHINE, member, patch, TEAM)
+
+
+def test_member_is_neither_retried_nor_replaced_until_the_confirmation(pool: CloudPool) -> None:
+    (held,) = pool.failing()
+    pool.set_conditions(
+        held, HealthCheckSucceeded="False/NodeStartupTimeout", OwnerRemediated="False/Waiting"
+    )
+    pool.run(10, seconds=600)
+    assert (len(pool.servers), pool.terminating()) == (1, [])
+
+    pool.set_conditions(held)
+    confirm(pool, held, pool.condition()[1])
+    pool.run_until_ready()
+    assert held in pool.servers
+    assert CONFIRM_NO_RESOURCES not in annotations_of(pool.members()[held])
+
+
+def test_deleted_member_stays_while_the_pool_replaces_another_one(pool: CloudPool) -> None:
+    (held,) = pool.failing()
+    (running,) = pool.servers
+    pool.change(replicas=1)
+    pool.run(4)
+    pool.delete_machine(running)
+    pool.run(12, seconds=61)
+    (replacement,) = pool.servers
+    assert replacement not in (held, running)
+    assert is_deleting(pool.members()[held])
+
+    confirm(pool, held, pool.condition()[1])
+    pool.run_until_ready()
+    assert held not in pool.members()
+
+
+def test_destroy_of_the_pool_waits_for_the_confirmation(pool: CloudPool, harness: Harness) -> None:
+    (held,) = pool.failing()
+    pool.run(3)
+    pool.delete(TERRAFORM_MACHINE_POOL, NAME)
+    harness.reconcile(POOL, NAME)
+    for machine in pool.machines():
+        pool.finish_drain(machine)
+    harness.settle(POOL, NAME)
+    assert "activeJob" not in harness.get(POOL, NAME)["status"]
+
+    confirm(pool, held, pool.condition("Deleting")[1])
+    harness.settle(POOL, NAME)
+    assert harness.get(POOL, NAME)["status"]["activeJob"]["operation"] == "destroy"
