@@ -1,4 +1,4 @@
-"""No apply ends a VM that is in use, whatever else happens, and the work that ends none needs no person."""
+"""No apply ends or restarts a VM that is in use, whatever else happens, and the work that ends none needs no person."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import pytest
 from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
-from tests.chaos.fleet import JOB_SECONDS, PLAIN_VMS, Fleet, Shape
+from tests.chaos.fleet import PLAIN_VMS, SHAPES, Fleet, Shape
 from tests.chaos.profile import chaos_profile
 from tests.chaos.test_overlapping_faults import (
     end_faults,
@@ -32,10 +32,14 @@ from tests.chaos.test_workflows import (
 from tests.support.environment import TEAM
 
 from captf_controllers.api import labels
-from captf_controllers.api.kinds import CLUSTER, MACHINE
+from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_PLAN
+from captf_controllers.runner.plan.apply_guard import ApplyGuard, Review
 from captf_runtime.objects import SECRET
 
 WAITS = "False/DestructivePlanBlocked"
+
+#: CAPTF does not recognize its servers as VMs.
+UNKNOWN_TYPE = Shape("unknown type", PLAIN_VMS.cluster, PLAIN_VMS.machine._replace(server_type="acme_box"))
 
 
 def publish_image(fleet: Fleet, ref: ObjectRef) -> None:
@@ -45,15 +49,20 @@ def publish_image(fleet: Fleet, ref: ObjectRef) -> None:
         cloud.moved_images.update(cloud.tracked(owner, "server"))
 
 
+def replace_disks(fleet: Fleet, ref: ObjectRef) -> None:
+    """Let every plan replace the disks of the pool's members, although their servers ignore the change."""
+    fleet.env.cloud.moved_images.update(fleet.env.cloud.tracked(POOL_REF, "disk"))
+
+
 def renew_token(fleet: Fleet, ref: ObjectRef) -> None:
+    """Change the bootstrap data, which the provider writes to each existing member with a restart."""
+    fleet.env.cloud.outdated_user_data.update(fleet.env.cloud.tracked(POOL_REF, "server"))
     data = {"value": f"#cloud-config\n# token {fleet.env.cloud.next_number()}\n"}
     fleet.env.client.patch(SECRET, f"{POOL_REF.name}-bootstrap", {"stringData": data}, TEAM)
 
 
-def correct_module(fleet: Fleet, ref: ObjectRef) -> None:
-    """Give the pool a module that ignores a new OS image."""
-    fleet.env.cloud.moved_images.clear()
-    image = f"example.com/modules/corrected:v{fleet.env.cloud.next_number()}"
+def edit_module(fleet: Fleet, ref: ObjectRef) -> None:
+    image = f"example.com/modules/edited:v{fleet.env.cloud.next_number()}"
     fleet.env.patch(*POOL_REF, {"spec": {"source": {"image": image}}})
 
 
@@ -104,14 +113,14 @@ def test_random_events_replace_no_machine_in_use(
     delete_cluster(fleet, within=3 * BACKOFF_SECONDS)
 
 
+@pytest.mark.parametrize("shape", [*SHAPES, UNKNOWN_TYPE], ids=lambda shape: shape.name)
 @pytest.mark.parametrize("seed", range(chaos_profile(2).max_examples))
-def test_random_events_replace_no_pool_member(
+def test_random_events_replace_or_restart_no_pool_member(
     module_env: CheckedEnvironment, shape: Shape, seed: int
 ) -> None:
     fleet = Fleet(module_env, shape, size=0, members=2)
-    play(fleet, [*EVENTS, *[renew_token, resize_pool] * 2, correct_module], seed)
+    play(fleet, [*EVENTS, *[renew_token, resize_pool] * 3, replace_disks, edit_module], seed)
     end_faults(fleet)
-    correct_module(fleet, POOL_REF)
     fleet.wait_until_pool_is_complete(within=3 * BACKOFF_SECONDS)
     actions.delete(module_env, POOL_REF)
     delete_cluster(fleet, within=3 * BACKOFF_SECONDS)
@@ -132,33 +141,44 @@ def test_worker_recovers_from_a_failed_creation_but_a_member_of_etcd_waits(
     assert apply_condition(fleet, joined) == WAITS
 
 
-@pytest.fixture
-def stopped_pool(module_env: CheckedEnvironment) -> Fleet:
+CHANGES = pytest.mark.parametrize("change", [publish_image, renew_token, replace_disks])
+TYPES = pytest.mark.parametrize("shape", [PLAIN_VMS, UNKNOWN_TYPE], ids=lambda shape: shape.name)
+
+
+@CHANGES
+@TYPES
+def test_pool_scales_and_replaces_a_member_while_the_other_keeps_its_values(
+    module_env: CheckedEnvironment, shape: Shape, change: Event
+) -> None:
+    fleet = Fleet(module_env, shape, size=0, members=2)
+    kept, replaced = fleet.members
+    resources = module_env.cloud.tracked(kept)
+    change(fleet, POOL_REF)
+    machine_pool.scale(module_env, 3)
+    fleet.delete_machine(replaced)
+    fleet.wait_until_pool_is_complete()
+    assert (module_env.cloud.tracked(kept), module_env.cloud.tracked(replaced)) == (resources, [])
+
+
+@CHANGES
+@TYPES
+def test_invariant_fails_without_the_guard(
+    module_env: CheckedEnvironment, monkeypatch: pytest.MonkeyPatch, shape: Shape, change: Event
+) -> None:
+    fleet = Fleet(module_env, shape, size=0, members=2)
+    monkeypatch.setattr(ApplyGuard, "review", lambda _, plan: Review(plan, (), ()))
+    change(fleet, POOL_REF)
+    machine_pool.scale(module_env, 3)
+    with pytest.raises(AssertionError, match="which is in use"):
+        fleet.wait_until_pool_is_complete()
+
+
+def test_first_miss_of_a_removed_member_is_retried_without_a_plan(module_env: CheckedEnvironment) -> None:
     fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
-    publish_image(fleet, POOL_REF)
+    kept, removed = fleet.members
     renew_token(fleet, POOL_REF)
-    fleet.wait_for("the apply stops", lambda: apply_condition(fleet, POOL_REF) == WAITS, 300)
-    return fleet
-
-
-def test_pool_scales_again_after_its_module_is_corrected(stopped_pool: Fleet) -> None:
-    fleet, cloud = stopped_pool, stopped_pool.env.cloud
-    servers = cloud.tracked(POOL_REF, "server")
-    machine_pool.scale(fleet.env, 3)
-    fleet.run(3 * JOB_SECONDS)
-    assert cloud.tracked(POOL_REF, "server") == servers
-    correct_module(fleet, POOL_REF)
-    fleet.wait_until_pool_is_complete()
-    assert set(servers) < set(cloud.tracked(POOL_REF, "server"))
-
-
-def test_pool_replaces_its_members_once_the_last_affected_one_is_drained(stopped_pool: Fleet) -> None:
-    fleet, cloud = stopped_pool, stopped_pool.env.cloud
-    first, second = fleet.members
-    servers = cloud.tracked(POOL_REF, "server")
-    fleet.delete_machine(first)
-    fleet.run(5 * JOB_SECONDS)
-    assert cloud.tracked(POOL_REF, "server") == servers
-    fleet.delete_machine(second)
-    fleet.wait_until_pool_is_complete()
-    assert set(servers).isdisjoint(cloud.existing)
+    fleet.delete_machine(removed)
+    delete_server(fleet, removed)
+    fleet.wait_until_pool_is_complete(within=BACKOFF_SECONDS)
+    assert kept in fleet.members
+    assert not module_env.reader.list(TERRAFORM_PLAN, TEAM)
