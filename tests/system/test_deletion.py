@@ -2,12 +2,16 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 import pytest
 from click.testing import CliRunner
 from tests.system.tenant import Tenant
 
 from captf_controllers.api import names
+from captf_controllers.api.kinds import CLUSTER, MACHINE
 from captf_controllers.cli.captf import main
+from captf_runtime.client import NotFound
 from captf_runtime.objects import NAMESPACE, SECRET, is_deleting, name_of
 
 pytestmark = pytest.mark.slow
@@ -41,6 +45,28 @@ def test_retained_infrastructure_is_adopted_and_then_destroyed(tenant: Tenant) -
     adopted.wait_deleted()
     assert len(tenant.cloud.calls("create")) == 2
     assert tenant.cloud.servers() == []
+    tenant.wait_for_cleanup()
+
+
+@pytest.mark.long
+def test_retained_states_are_destroyed_without_their_manifests(tenant: Tenant) -> None:
+    cluster = tenant.ready_cluster(deletionPolicy="Retain")
+    machine = tenant.machine("m1")
+    machine.wait_ready()
+    for workload, owner_kind in ((machine, MACHINE), (cluster, CLUSTER)):
+        workload.delete()
+        workload.wait_deleted()
+        with suppress(NotFound):
+            tenant.client.delete(owner_kind, workload.name, tenant.namespace, propagation_policy="Background")
+    created = tenant.cloud.calls("create")
+    assert len(tenant.cloud.servers()) == len(created)
+
+    for workload in (machine, cluster):
+        command = ["state", "destroy", workload.kind.kind, workload.name, "-n", tenant.namespace, "--yes"]
+        result = CliRunner().invoke(main, [*command, f"--kubeconfig={tenant.local_env.server.kubeconfig()}"])
+        assert result.exit_code == 0, result.output
+        workload.wait_deleted()
+    assert (tenant.cloud.servers(), tenant.cloud.calls("create")) == ([], created)
     tenant.wait_for_cleanup()
 
 

@@ -22,7 +22,10 @@ _EDIT_STATE: Final = "the same as captf why, patch on the object, and create on 
 _READ_NAMESPACE: Final = "with --namespace, get on the namespace, and list on each saved kind."
 
 _NEEDS: Final = {
-    "top": f"list and watch on {_KINDS}. To show Nodes that are down, also on Machines. {_STOPPED_MANAGER}",
+    "top": (
+        f"list and watch on {_KINDS}. To show Nodes that are down, also on Machines. To count retained "
+        f"states, list on Secrets. {_STOPPED_MANAGER}"
+    ),
     "why": f"{_WHY} {_STOPPED_MANAGER}",
     "timeline": "get on the object, and list on Jobs, TerraformPlans and Events.",
     "refresh": _REQUEST_RUN,
@@ -52,6 +55,10 @@ _NEEDS: Final = {
     "state backups": _READ_STATE,
     "state show": f"{_READ_STATE} The command also reads Leases and Pods.",
     "state retained": "get and list on Secrets.",
+    "state destroy": (
+        "the same as captf why, and create and delete on the object's kind. It checks other namespaces if you may list "
+        "Secrets and Machines in all of them, and the management cluster's Nodes if you may list those."
+    ),
     "state restore": _CHANGE_OBJECT,
     "state push": _EDIT_STATE,
     "state replace-provider": _EDIT_STATE,

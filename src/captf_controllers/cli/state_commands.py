@@ -21,6 +21,7 @@ from captf_controllers.cli.connection import Connection, one_line
 from captf_controllers.cli.documents import print_document
 from captf_controllers.cli.output_types import type_expression
 from captf_controllers.cli.screens.canvas import Span, as_text, on_terminal, table
+from captf_controllers.cli.state_retained import object_or_retained
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.why.diagnosis import age
 from captf_controllers.observe.evidence import retained_by
@@ -42,7 +43,7 @@ def _print(output: str, document: object, lines: Iterable[str]) -> None:
 
 def list_addresses(connection: Connection, target: Target, *, output: str) -> None:
     """Print the address of every managed resource in the object's state. The output `wide` adds names and IDs."""
-    _, resources = _read(connection, Owner.of(connection.get(target)))
+    _, resources = _read(connection, Owner.of(object_or_retained(connection, target)))
     if output != "wide":
         _print(output, list(resources), resources)
         return
@@ -54,16 +55,18 @@ def list_addresses(connection: Connection, target: Target, *, output: str) -> No
 
 def show(connection: Connection, target: Target, *, output: str, show_sensitive: bool) -> None:
     """Print the metadata of the state, the number of its resources, and the names and types of its outputs."""
-    owner = Owner.of(connection.get(target))
+    obj = object_or_retained(connection, target)
+    owner = Owner.of(obj)
     state, resources = _read(connection, owner)
     lock = read_lock(connection.client, owner)
     document = _document(state, resources, lock, show_sensitive=show_sensitive)
-    _print(output, document, _show_lines(document, retained_by(state.secrets, other_than=owner.uid)))
+    live_uid = owner.uid if "spec" in obj else ""
+    _print(output, document, _show_lines(document, retained_by(state.secrets, other_than=live_uid)))
 
 
 def backups(connection: Connection, target: Target, *, output: str) -> None:
     """Print the backups of the state, newest first, and verify each against its recorded digest."""
-    obj = connection.get(target)
+    obj = object_or_retained(connection, target)
     owner = Owner.of(obj)
     sets = list_backups(connection.client, owner.namespace, owner.suffix)
     documents = [_backup(item, _check(connection, owner.namespace, item)) for item in sets]

@@ -6,6 +6,7 @@ import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from datetime import datetime
 
 import click
 
@@ -13,17 +14,30 @@ from captf_controllers.api import labels, names
 from captf_controllers.api.commands import kubectl
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.kinds import OWNER_KINDS, kind_short
+from captf_controllers.api.storage_keys import RETAINED_AT
 from captf_controllers.cli.connection import Connection, one_line
 from captf_controllers.cli.documents import print_document
 from captf_controllers.cli.inventory import Inventory, of_newest_backup
 from captf_controllers.cli.pasting import pasteable_command
+from captf_controllers.cli.target import Target
+from captf_controllers.cli.why.diagnosis import age
+from captf_controllers.jobs.views import time_of
 from captf_controllers.state.backups import group_backups
 from captf_controllers.state.descriptions import managed_resources
 from captf_controllers.state.parsing import StateUnreadable
 from captf_controllers.state.protection import is_held
 from captf_controllers.state.reader import fetch_state
-from captf_runtime.client import Client
-from captf_runtime.objects import SECRET, Object, labels_of, name_of, namespace_of
+from captf_controllers.state.retained import RetainedKey, retained_key
+from captf_runtime.client import ApiError, Client
+from captf_runtime.objects import (
+    SECRET,
+    Object,
+    annotations_of,
+    format_time,
+    labels_of,
+    name_of,
+    namespace_of,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -32,6 +46,7 @@ class Retained:
 
     Attributes:
         uid: the UID of that object.
+        since: when the object was deleted, or None if its release did not record that.
         held_secrets: the Secrets that still have the state protection finalizer, as after a foreground deletion.
     """
 
@@ -40,6 +55,7 @@ class Retained:
     name: str
     uid: str
     cluster: str
+    since: datetime | None
     inventory: Inventory
     held_secrets: tuple[str, ...]
 
@@ -50,25 +66,39 @@ def list_retained(connection: Connection, namespace: str, *, output: str) -> Non
     if output != "text":
         print_document(json.dumps([_document(one) for one in found], indent=2, ensure_ascii=False), output)
     elif found:
-        click.echo("\n\n".join("\n".join(_lines(one)) for one in found))
+        click.echo("\n\n".join("\n".join(_lines(one, connection.clock.now())) for one in found))
     else:
         click.echo(f"No retained state was found{f' in namespace {namespace}' if namespace else ''}.")
 
 
-def find_retained(client: Client, namespace: str) -> list[Retained]:
-    """Return an entry for each deleted object that has retained a state, a backup or inputs."""
-    groups: dict[tuple[str, str, str, str], list[Object]] = {}
-    for secret in client.list(SECRET, namespace, label_selector=labels.RETAINED_FROM_UID, metadata_only=True):
-        found = labels_of(secret)
-        kind = found.get(labels.OWNER_KIND, "")
-        if kind in OWNER_KINDS:
-            key = (
-                namespace_of(secret),
-                kind,
-                found.get(labels.OWNER_NAME, ""),
-                found[labels.RETAINED_FROM_UID],
-            )
+def object_or_retained(connection: Connection, target: Target) -> Object:
+    """Return the object whose state a command reads. For a retained state, it has only a kind, a name and a UID."""
+    try:
+        return connection.get(target)
+    except click.ClickException:
+        with suppress(ApiError):
+            if key := next(iter(retained_secrets(connection.client, connection.namespace, target)), None):
+                metadata = {"namespace": key.namespace, "name": target.name, "uid": key.uid}
+                return {"kind": target.kind, "metadata": metadata}
+        raise
+
+
+def retained_secrets(
+    client: Client, namespace: str, target: Target | None = None
+) -> dict[RetainedKey, list[Object]]:
+    """Return the metadata of the retained Secrets of each deleted object, or only of `target`."""
+    owner = names.owner_labels(target.kind, target.name) if target else {}
+    selector = ",".join((labels.RETAINED_FROM_UID, *(f"{key}={value}" for key, value in owner.items())))
+    groups: dict[RetainedKey, list[Object]] = {}
+    for secret in client.list(SECRET, namespace, label_selector=selector, metadata_only=True):
+        if key := retained_key(namespace_of(secret), labels_of(secret)):
             groups.setdefault(key, []).append(secret)
+    return groups
+
+
+def find_retained(client: Client, namespace: str, target: Target | None = None) -> list[Retained]:
+    """Return an entry for each deleted object that has retained a state, a backup or inputs, or only for `target`."""
+    groups = retained_secrets(client, namespace, target)
     return [
         Retained(
             namespace=namespace,
@@ -76,6 +106,7 @@ def find_retained(client: Client, namespace: str) -> list[Retained]:
             name=_full_name(kind, name, secrets),
             uid=uid,
             cluster=_label(secrets, labels.CLUSTER_NAME),
+            since=_retained_at(secrets),
             inventory=_inventory(client, namespace, secrets),
             held_secrets=tuple(name_of(secret) for secret in secrets if is_held(secret)),
         )
@@ -85,6 +116,11 @@ def find_retained(client: Client, namespace: str) -> list[Retained]:
 
 def _label(secrets: Sequence[Object], key: str) -> str:
     return next((value for secret in secrets if (value := labels_of(secret).get(key))), "")
+
+
+def _retained_at(secrets: Sequence[Object]) -> datetime | None:
+    times = (time_of(annotations_of(secret).get(RETAINED_AT)) for secret in secrets)
+    return min(filter(None, times), default=None)
 
 
 def _full_name(kind: str, label: str, secrets: Sequence[Object]) -> str:
@@ -109,6 +145,7 @@ def _document(retained: Retained) -> Object:
         "name": retained.name,
         "uid": retained.uid,
         "cluster": retained.cluster,
+        "retainedAt": format_time(retained.since) if retained.since else None,
         "complete": retained.inventory.known,
         "resources": [
             {"address": address, **description._asdict()}
@@ -117,13 +154,17 @@ def _document(retained: Retained) -> Object:
     }
 
 
-def _lines(retained: Retained) -> Iterator[str]:
+def _lines(retained: Retained, now: datetime) -> Iterator[str]:
     kind, namespace = retained.kind, retained.namespace
     cluster = f" of Cluster {retained.cluster}" if retained.cluster else ""
     yield one_line(f"{kind} {namespace}/{retained.name}{cluster} was deleted, and its state was retained.")
+    since = retained.since
+    yield f"  Retained since: {f'{format_time(since)} ({age(now - since)})' if since else 'unknown'}"
     yield f"  Resources that were left running ({retained.inventory.source}):"
     yield from (f"    {line}" for line in retained.inventory.lines())
-    yield "  To manage or destroy them, adopt the state:"
+    yield "  To destroy them:"
+    yield f"    {pasteable_command(f'captf state destroy {kind.lower()} {retained.name} -n {namespace}')}"
+    yield "  To manage them again, adopt the state:"
     yield f"    1. Create a {kind} with the same name and spec, and set spec.adoptRetainedState: true."
     yield f"    2. Name it in the infrastructureRef of a {OWNER_KINDS[kind].kind}."
     yield "  To delete the state, after you have deleted these resources at the provider:"

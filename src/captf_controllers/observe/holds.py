@@ -16,7 +16,7 @@ from captf_controllers.api import reasons
 from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH, StateVersion
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.unfinished import Progress, Unfinished
-from captf_controllers.runner.plan.resource_types import block_of
+from captf_controllers.state.addresses import type_in_address
 from captf_controllers.state.lock import Lock, LockKind
 from captf_controllers.state.parsing import State
 from captf_controllers.status.conditions import legible
@@ -263,7 +263,7 @@ def _untracked(progress: Progress, listed: Collection[str]) -> StateHold | None:
         return StateHold(reasons.APPLY_OUTCOME_UNKNOWN, detail, job=progress.job)
     oldest_first = sorted(found.items(), key=lambda item: (item[1], item[0]))
     shown = [
-        legible(f"{address} ({_type_of(address)}, since {since})", _MAX_ITEM_BYTES)
+        legible(f"{address} ({type_in_address(address)}, since {since})", _MAX_ITEM_BYTES)
         for address, since in oldest_first[:_MAX_ADDRESSES]
     ]
     rest = len(found) - len(shown) + progress.more
@@ -273,8 +273,3 @@ def _untracked(progress: Progress, listed: Collection[str]) -> StateHold | None:
         f"{what_happened}, and the resources that it was creating are not in the state: {text}",
         job=progress.job,
     )
-
-
-def _type_of(address: str) -> str:
-    """Return the resource type of an address, for example `aws_instance` for `module.role.aws_instance.web["a.b"]`."""
-    return "".join(block_of(address)[-2:-1])

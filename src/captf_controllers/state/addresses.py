@@ -12,6 +12,7 @@ from typing import ClassVar
 
 import msgspec
 
+from captf_controllers.runner.plan.resource_types import block_of
 from captf_controllers.state.parsing import (
     MAX_STATE_BYTES,
     Entry,
@@ -91,6 +92,11 @@ def _addresses(resource: _Resource) -> list[str]:
 def instance_address(module: str, type_: str, name: str, key: float | str | None) -> str:
     """Return the printable address of a resource instance."""
     return _printable(f"{module}.{type_}.{name}" if module else f"{type_}.{name}") + _key(key)
+
+
+def type_in_address(address: str) -> str:
+    """Return the resource type of an address, for example `aws_instance` for `module.role.aws_instance.web["a.b"]`."""
+    return "".join(block_of(address)[-2:-1])
 
 
 def _key(key: float | str | None) -> str:

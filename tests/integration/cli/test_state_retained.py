@@ -12,7 +12,8 @@ from tests.support.kubectl import Shell
 from tests.support.vm_states import USER_DATA, VM, VOLUME, write_vm_state
 
 from captf_controllers.api.names import label_value
-from captf_runtime.objects import SECRET, name_of
+from captf_controllers.api.storage_keys import RETAINED_AT
+from captf_runtime.objects import SECRET, annotations_of, format_time, name_of
 from captf_runtime.testing.faults import Match, forbidden
 
 
@@ -41,6 +42,7 @@ def test_retained_state_is_listed_with_its_resources(
             "name": case.name,
             "uid": uid,
             "cluster": case.cluster,
+            "retainedAt": format_time(case.harness.clock.now()),
             "complete": not lose_state,
             "resources": [
                 {"address": VM, "name": case.name, "id": "4711"},
@@ -58,6 +60,33 @@ def test_steps_for_the_adoption_end_the_listing(captf: CommandLine, case: Case) 
     case.settle()
     assert case.status_and_reason("StateReadable") == "True/StateRead"
     assert captf.run("state", "retained").text == f"No retained state was found in namespace {TEAM}.\n"
+    assert not any(RETAINED_AT in annotations_of(one) for one in (*case.states(), *case.backups()))
+
+
+def test_listing_has_the_age(captf: CommandLine, machine_case: Case) -> None:
+    retain(machine_case)
+    since = format_time(machine_case.harness.clock.now())
+    machine_case.advance(3 * 86400)
+    assert f"Retained since: {since} (3d" in captf.run("state", "retained").text
+
+
+@pytest.mark.parametrize(
+    ("command", "expected"),
+    [("list", VM), ("show", "Retained:"), ("backups", "ok"), ("pull", USER_DATA)],
+)
+def test_retained_state_can_be_read(captf: CommandLine, case: Case, command: str, expected: str) -> None:
+    retain(case)
+    result = captf.on(case, f"state {command}")
+    assert (result.code, expected in result.text) == (0, True), result.text
+
+
+def test_top_counts_each_retained_state_once(captf: CommandLine, harness: Harness) -> None:
+    retain(Case(harness, "TerraformMachine"))
+    retain(Case(harness, "TerraformMachinePool"))
+    assert f"2 retained states: captf state retained -n {TEAM}" in captf.run("top").text
+    assert captf.run("top", "-o", "json").json["retainedStates"] == 2
+    harness.server.faults.add(Match(resource="secrets"), forbidden())
+    assert captf.run("top", "-o", "json").json["retainedStates"] is None
 
 
 @pytest.mark.long
@@ -93,7 +122,7 @@ def test_name_that_does_not_fit_in_a_label_is_listed(captf: CommandLine, harness
     assert [one["name"] for one in captf.run("state", "retained", "-o", "json").json] == [case.name]
 
 
-@pytest.mark.parametrize("words", ["why tfm/m1", "state list tfm/m1", "why machine/m1"])
+@pytest.mark.parametrize("words", ["why tfm/m1", "state rm tfm/m1 a.b", "why machine/m1"])
 def test_command_for_the_deleted_object_names_its_retained_state(
     captf: CommandLine, machine_case: Case, words: str
 ) -> None:

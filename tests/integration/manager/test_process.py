@@ -24,6 +24,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_CLUSTER_IDENTITY,
     TERRAFORM_MACHINE_TEMPLATE,
 )
+from captf_controllers.api.labels import RETAINED_FROM_UID
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import MODULES, LocalEnvironment
 from captf_runtime.client.errors import AlreadyExists, NotFound
@@ -139,6 +140,22 @@ def test_replica_serves_probes_webhooks_and_metrics_and_shuts_down_cleanly(
     assert holder(local_env)
     assert local_env.stop_manager() == 0
     assert holder(local_env) == "", "the Lease is released for the next leader"
+
+
+def test_gauge_counts_each_retained_state_once_until_it_is_adopted(local_env: LocalEnvironment) -> None:
+    client = local_env.client
+    client.create(KUBERNETES_NAMESPACE, manifests.namespace("kept"))
+    retained = names.state_labels("TerraformMachine", "m1", "prod") | {RETAINED_FROM_UID: "1234"}
+    for name in ("state", "inputs"):
+        client.create(SECRET, {"metadata": {"name": name, "labels": retained}}, "kept")
+    local_env.start_manager(*ANY_PORTS)
+    metrics = f"http://{address_of(local_env, 'metrics')}/metrics"
+    series = 'captf_retained_states{kind="TerraformMachine",namespace="kept"}'
+    until(lambda: f"{series} 1.0" in http_get(metrics)[1], "the state is counted")
+
+    client.delete(SECRET, "inputs", "kept", propagation_policy="Background")
+    client.patch(SECRET, "state", {"metadata": {"labels": {RETAINED_FROM_UID: None}}}, "kept")
+    until(lambda: series not in http_get(metrics)[1], "the series is removed")
 
 
 def ensure_team(

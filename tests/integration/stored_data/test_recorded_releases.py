@@ -16,6 +16,7 @@ from typing import NamedTuple
 
 import pytest
 from tests.support import state_secrets
+from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case, CaseNamedProd, arguments_of
 from tests.support.environment import KINDS, TEAM, Harness
 from tests.support.fake_server import definitions, schema_violations
@@ -217,6 +218,19 @@ def test_apply_that_ended_during_the_upgrade_is_recorded_and_not_repeated(case: 
 
 def test_destroy_that_ended_during_the_upgrade_releases_the_object(case: Case, version: str) -> None:
     load(case.harness, version, f"{case.kind}: destroy not recorded")
+    assert_destroyed(case)
+
+
+def test_retained_state_has_no_age_and_can_be_destroyed(captf: CommandLine, case: Case, version: str) -> None:
+    load(case.harness, version, f"{case.kind}: retained state found")
+    case.remove_owner()
+    case.delete(keep=False)
+    case.settle()
+    assert "Retained since: unknown" in captf.run("state", "retained").text
+    result = captf.on(case, "state destroy --yes")
+    assert result.code == 0, result.text
+    case.settle()
+    case.harness.finish_job(case.job("destroy"))
     assert_destroyed(case)
 
 

@@ -1,6 +1,6 @@
 """``captf top``: show the status of all clusters, machines and pools on one screen.
 
-It also reads the Machines and the managers' Leases, but works without them.
+It also reads the Machines, the managers' Leases and the retained states, but works without them.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from captf_controllers.api.kinds import MACHINE, WORKLOAD_KINDS
 from captf_controllers.cli.connection import Connection
 from captf_controllers.cli.documents import FORMATS, print_document
 from captf_controllers.cli.election import read_managers
+from captf_controllers.cli.pasting import pasteable_text
 from captf_controllers.cli.screens.canvas import (
     Line,
     Span,
@@ -36,6 +37,7 @@ from captf_controllers.cli.screens.canvas import (
     wrapped,
 )
 from captf_controllers.cli.screens.keyboard import has_keyboard, wait_for_key
+from captf_controllers.cli.state_retained import retained_secrets
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.why.diagnosis import age
 from captf_controllers.observe.classification import (
@@ -64,6 +66,8 @@ _TONES: Final[dict[State, Tone]] = {
 }
 #: How often the live view checks whether a manager is running.
 _LEASE_READ_SECONDS: Final = 10.0
+#: How often it counts the retained states. The API server reads every Secret for that.
+_RETAINED_READ_SECONDS: Final = 300.0
 #: If not all rows fit, at most this many clusters with the same reason take precedence over less urgent rows.
 _MAX_WITH_SAME_REASON: Final = 3
 #: On a screen narrower than this, the summary of an object is printed on its own line.
@@ -127,15 +131,18 @@ def show(connection: Connection, namespace: str, output: str, *, once: bool) -> 
         return
     rows = read(connection, namespace)
     warnings = _warnings(connection)
+    retained = _count_retained(connection, namespace)
+    notes = _retained_note(retained, namespace)
     now = connection.clock.now()
     if output in FORMATS:
-        print_document(json.dumps(as_document(rows, now, warnings), indent=2), output)
+        document = as_document(rows, now, warnings) | {"retainedStates": retained}
+        print_document(json.dumps(document, indent=2), output)
     elif is_terminal:
         width = shutil.get_terminal_size().columns
-        lines = [*_banner(warnings), *screen(rows, now, width=width)]
+        lines = [*_banner(warnings), *screen(rows, now, width=width), *notes]
         draw([part for line in lines for part in wrapped(line, width)], output)
     else:
-        draw([*_banner(warnings), *screen(rows, now)], output)
+        draw([*_banner(warnings), *screen(rows, now), *notes], output)
 
 
 def read(connection: Connection, namespace: str) -> list[Row]:
@@ -168,6 +175,21 @@ def _warnings(connection: Connection) -> list[str]:
     ]
 
 
+def _count_retained(connection: Connection, namespace: str) -> int | None:
+    """Return the number of retained states, or None if the Secrets cannot be listed."""
+    try:
+        return len(retained_secrets(connection.client, namespace))
+    except ApiError:
+        return None
+
+
+def _retained_note(count: int | None, namespace: str) -> list[Line]:
+    if not count:
+        return []
+    command = pasteable_text(f"captf state retained {f'-n {namespace}' if namespace else '-A'}")
+    return [[Span(f"{count} retained state{'s' if count > 1 else ''}: {command}", "yellow")]]
+
+
 def _banner(warnings: Iterable[str]) -> list[Line]:
     return [[Span(warning, "red")] for warning in warnings]
 
@@ -177,19 +199,24 @@ def follow(connection: Connection, namespace: str) -> None:
     fleet, clock = Fleet(), connection.clock
     cache = _watch(connection, namespace, fleet)
     warnings: list[str] = []
-    next_lease_read = clock.monotonic()
+    notes: list[Line] = []
+    next_lease_read = next_retained_read = clock.monotonic()
     try:
         click.echo("\n" * shutil.get_terminal_size().lines, nl=False)
         while True:
             if clock.monotonic() >= next_lease_read and not _watch_error(cache):
                 next_lease_read = clock.monotonic() + _LEASE_READ_SECONDS
                 warnings = _warnings(connection)
+            if clock.monotonic() >= next_retained_read and not _watch_error(cache):
+                next_retained_read = clock.monotonic() + _RETAINED_READ_SECONDS
+                notes = _retained_note(_count_retained(connection, namespace), namespace)
             width, height = shutil.get_terminal_size()
             lines = [part for line in _banner(warnings) for part in wrapped(line, width)]
             footer, rows = _footer(cache), fleet.rows(clock.now())
             begun = rows or cache.has_synced()
             if begun:
-                lines += screen(rows, clock.now(), height - 2 - len(lines), width)
+                lines += screen(rows, clock.now(), height - 2 - len(lines) - len(notes), width)
+                lines += notes
             frame = "".join(
                 f"\x1b[2K{as_text(line, width, colour=in_colour())}\n" for line in (*lines, footer)
             )

@@ -1,0 +1,224 @@
+"""``captf state destroy``: destroy the resources of a retained state.
+
+The command creates an object that adopts the state, and deletes it at once. The object has no owner, so the manager
+starts no apply for it. Its deletion is an ordinary one, with the applied values and every hold.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import Final
+
+import click
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api import labels, names
+from captf_controllers.api.finalizers import finalizer_of
+from captf_controllers.api.identity import TerraformClusterIdentitySpec
+from captf_controllers.api.kinds import API_VERSION, CLUSTER, TERRAFORM_CLUSTER_IDENTITY, workload_kind
+from captf_controllers.api.owner import Owner
+from captf_controllers.backup.errors import BackupError
+from captf_controllers.cli.connection import Connection, one_line, permission
+from captf_controllers.cli.inspection import Inspection
+from captf_controllers.cli.pasting import pasteable_text
+from captf_controllers.cli.retained_users import UserSearch
+from captf_controllers.cli.state_retained import Retained, find_retained
+from captf_controllers.cli.target import Target
+from captf_controllers.cli.watching import ConfirmOptions, ask, poll_until
+from captf_controllers.identity.allowed import namespace_allowed
+from captf_controllers.ledger import storage
+from captf_controllers.ledger.applied_values import find_applied_values
+from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.state.backups import fetch_backup, list_backups
+from captf_controllers.state.parsing import State, StateUnreadable, assemble, parse_payload
+from captf_controllers.state.reader import read_state
+from captf_runtime.client import Client, Forbidden, NotFound
+from captf_runtime.objects import (
+    SECRET,
+    Kind,
+    Object,
+    annotations_of,
+    is_deleting,
+    labels_of,
+    owner_references,
+    uid_of,
+)
+from captf_runtime.resources import spec_of
+
+_MAX_USERS_SHOWN: Final = 10
+
+
+def destroy(connection: Connection, target: Target, flags: ConfirmOptions, *, skip_nodes: bool) -> None:
+    """Check that nothing uses the resources, show them, ask for confirmation, and start their destroy."""
+    client, namespace, kind = connection.client, connection.namespace, workload_kind(target.kind)
+    unfinished = _object_of_interrupted_command(connection, target)
+    retained = _retained(connection, target)
+    owner = Owner(target.kind, namespace, target.name, retained.uid)
+    state = _newest_state(client, owner)
+    inputs = _applied_inputs(client, owner, state)
+    _check_credentials(client, namespace, inputs)
+    search = UserSearch(client, owner, retained.cluster, state, retained.inventory.resources)
+    _check_unused(search, skip_nodes=skip_nodes)
+
+    click.echo("\n".join(_preview(retained)))
+    ask(flags.yes, "Destroy these resources?")
+    obj = unfinished or client.create(kind, _manifest(client, retained, inputs), namespace)
+    inspection = Inspection(connection, obj) if flags.wait else None
+    client.delete(kind, target.name, namespace, propagation_policy="Background", uid=uid_of(obj))
+    command = pasteable_text(f"captf why {target.short} -n {namespace}")
+    click.echo(f"A new {target.kind} {target.name} runs the destroy. To see its progress, run {command}.")
+    if inspection is not None:
+        poll_until(inspection, flags.timeout, lambda _: None)
+        click.echo(f"{inspection.short} is deleted.")
+
+
+def _preview(retained: Retained) -> Iterator[str]:
+    yield f"The retained state of {retained.kind} {retained.namespace}/{retained.name} will be destroyed."
+    yield f"Resources ({retained.inventory.source}):"
+    yield from (f"  {line}" for line in retained.inventory.lines())
+    if not retained.inventory.known:
+        yield "The deletion will be held until you restore that backup with captf state restore."
+    yield "Warning: no Node is drained, and the data on these resources is lost."
+    yield "Make sure that no other management cluster or Terraform configuration has taken them over."
+
+
+# Checks
+
+
+def _object_of_interrupted_command(connection: Connection, target: Target) -> Object | None:
+    """Return the object that an earlier command has created but not deleted, or None if no object has the name."""
+    obj = _find(connection.client, workload_kind(target.kind), target.name, connection.namespace)
+    if obj is None:
+        return None
+    if keys.DESTROYS_RETAINED in annotations_of(obj) and not (is_deleting(obj) or owner_references(obj)):
+        return obj
+    command = pasteable_text(f"captf why {target.short} -n {connection.namespace}")
+    raise click.ClickException(
+        f"{target.resource} {target.name} exists, and this command destroys only the state of a deleted object. "
+        f"To see the object's status, run {command}"
+    )
+
+
+def _retained(connection: Connection, target: Target) -> Retained:
+    found = find_retained(connection.client, connection.namespace, target)
+    if not found:
+        raise click.ClickException(
+            f"{target.resource} {target.name} has no retained state. To list the retained states, run "
+            f"{pasteable_text(f'captf state retained -n {connection.namespace}')}"
+        )
+    return found[0]
+
+
+def _newest_state(client: Client, owner: Owner) -> State:
+    """Return the state or, if that is unreadable, its newest readable backup."""
+    if state := read_state(client, owner.namespace, owner.suffix).state:
+        return state
+    for backup in list_backups(client, owner.namespace, owner.suffix):
+        if backup.complete:
+            with suppress(NotFound, StateUnreadable):
+                return parse_payload(assemble(backup.name, fetch_backup(client, owner.namespace, backup)))
+    raise _rejection("neither the state nor a backup is readable. Delete the resources at the provider")
+
+
+def _applied_inputs(client: Client, owner: Owner, state: State) -> RunInputs:
+    if state.pushed:
+        raise _rejection("the state was pushed and never applied. Destroy it with its original configuration")
+    ledger = storage.load(client, storage.from_object(owner, {"metadata": {}}, state_checked=False))
+    found = find_applied_values(ledger, state.inputs_hash)
+    if found is None or not (found.inputs.image and found.inputs.identity):
+        raise _rejection(
+            f"the stored inputs are missing. Adopt the state with the manifest of the {owner.kind}, or delete the "
+            "resources at the provider"
+        )
+    return found.inputs
+
+
+def _check_credentials(client: Client, namespace: str, inputs: RunInputs) -> None:
+    """Check that the credentials of the last apply still exist."""
+    try:
+        problem = _credentials_problem(client, namespace, inputs)
+    except Forbidden as error:
+        click.echo(f"Warning: you may not {permission(error)}, so the credentials are not checked.", err=True)
+        return
+    if problem:
+        raise _rejection(f"the destroy needs the credentials of the last apply, but {problem}")
+
+
+def _credentials_problem(client: Client, namespace: str, inputs: RunInputs) -> str:
+    name = inputs.identity
+    if inputs.identity_kind == SECRET.kind:
+        candidates = (name, names.reference_copy(SECRET.kind, name))
+        exists = any(_find(client, SECRET, one, namespace) for one in candidates)
+        return "" if exists else f"Secret {name} does not exist. Create it again"
+    identity = _find(client, TERRAFORM_CLUSTER_IDENTITY, name)
+    title = f"{TERRAFORM_CLUSTER_IDENTITY.kind} {name}"
+    if identity is None:
+        return f"{title} does not exist. Create it again"
+    if not namespace_allowed(client, spec_of(identity, TerraformClusterIdentitySpec), namespace):
+        return f"{title} does not allow namespace {namespace}. Add it to spec.allowedNamespaces"
+    return ""
+
+
+def _check_unused(search: UserSearch, *, skip_nodes: bool) -> None:
+    users = list(search.in_management_cluster())
+    try:
+        if not (users or skip_nodes):
+            users = list(search.in_workload_cluster())
+    except BackupError as error:
+        raise _rejection(
+            f"the Nodes of Cluster {search.cluster} cannot be read ({error}). If none of them runs on these "
+            "resources, pass --skip-nodes"
+        ) from None
+    if users:
+        lines = [f"  {one_line(user)}." for user in users[:_MAX_USERS_SHOWN]]
+        if hidden := len(users) - len(lines):
+            lines.append(f"  … and {hidden} more")
+        raise click.ClickException(
+            "\n".join(["nothing was destroyed, because the resources are in use:", *lines])
+        )
+
+
+def _rejection(cause: str) -> click.ClickException:
+    return click.ClickException(one_line(f"nothing was destroyed: {cause}"))
+
+
+# The object that runs the destroy
+
+
+def _manifest(client: Client, retained: Retained, inputs: RunInputs) -> Object:
+    identity = {"name": inputs.identity} | ({"kind": inputs.identity_kind} if inputs.identity_kind else {})
+    return {
+        "apiVersion": API_VERSION,
+        "kind": retained.kind,
+        "metadata": {
+            "name": retained.name,
+            "labels": _labels(client, retained),
+            "annotations": {keys.DESTROYS_RETAINED: retained.uid},
+            "finalizers": [finalizer_of(retained.kind)],
+        },
+        "spec": {
+            "source": {"image": inputs.image},
+            "identityRef": identity,
+            "adoptRetainedState": True,
+            "deletionPolicy": "Destroy",
+        },
+    }
+
+
+def _labels(client: Client, retained: Retained) -> dict[str, str]:
+    """Return the labels by which the object inherits its cluster's Job settings, and reaches that cluster's manager."""
+    if not retained.cluster:
+        return {}
+    found = {labels.CLUSTER_NAME: retained.cluster}
+    cluster = _find(client, CLUSTER, retained.cluster, retained.namespace)
+    if watch_filter := labels_of(cluster or {}).get(labels.WATCH_FILTER):
+        found[labels.WATCH_FILTER] = watch_filter
+    return found
+
+
+def _find(client: Client, kind: Kind, name: str, namespace: str = "") -> Object | None:
+    try:
+        return client.get(kind, name, namespace) if names.is_valid_object_name(name) else None
+    except NotFound:
+        return None
