@@ -131,7 +131,8 @@ def test_output_ends_with_the_error_of_a_member(tmp_path: Path, monkeypatch: pyt
     main.write_text(main.read_text().replace("for_each =", failure))
     done = captf_module("try pool")
     assert (done.exit_code, done.stdout.count("was destroyed")) == (1, 2), done.output
-    assert re.search(r"did not become Ready.\n.*the storage is full", done.stderr), done.stderr
+    assert re.search(r"did not become Ready.\nMember .* could not be created", done.stderr), done.stderr
+    assert "Output: the storage is full" in done.stderr.splitlines()[-1]
 
 
 # The VM depends on the bootstrap data, like a VM whose user data forces a replacement. It belongs to no member.
