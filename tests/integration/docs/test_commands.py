@@ -80,6 +80,7 @@ def commands() -> list[str]:
 @pytest.mark.real_apiserver
 def test_kubectl_and_captf_commands_run_as_printed(harness: Harness, tmp_path: Path) -> None:
     harness.add("TerraformCluster", "prod", namespace=TEAM)
+    harness.add("TerraformMachinePool", "workers", namespace="default")
     owner = harness.create(MACHINE, manifests.machine("demo", namespace="default"), "default")
     machine = manifests.terraform_machine(owner, "default")
     del machine["metadata"]["ownerReferences"]  # One command deletes the Machine.
