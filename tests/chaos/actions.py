@@ -37,7 +37,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_PLAN,
 )
 from captf_controllers.api.workspace import RequestType
-from captf_runtime.client.errors import AlreadyExists, Forbidden, Invalid, NotFound
+from captf_runtime.client.errors import AlreadyExists, Forbidden, InternalError, Invalid, NotFound
 from captf_runtime.objects import (
     CUSTOM_RESOURCE_DEFINITION,
     JOB,
@@ -51,6 +51,7 @@ from captf_runtime.objects import (
     is_deleting,
     labels_of,
     name_of,
+    owner_references,
     uid_of,
 )
 from captf_runtime.testing import faults
@@ -61,6 +62,7 @@ AbandonValue = Literal["uid", "wrong value"] | None
 RestoreValue = Literal["newest", "oldest", "not a number", "999"] | None
 SecretGroup = Literal["state", "last chunk", "backups", "inputs", "plan key"]
 Corruption = Literal["not gzip", "truncated", "encrypted", "no data", "old version", "extra chunk"]
+OwnerKind = Literal["MachineSet", "KubeadmControlPlane", "TalosControlPlane"]
 OutageEnding = Literal["upload succeeds", "upload fails", "pod is lost"]
 
 OTHER_IDENTITY = "second"
@@ -134,6 +136,13 @@ def finish_job(
         env.runner.finish(job, outcome, effect, chunks)
 
 
+def lose_response(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    """Let the request of a running Job time out. If it creates a server, the server starts anyway."""
+    for job in _pick_job(env, ref):
+        if env.runner.start(job):
+            env.runner.finish_without_response(job)
+
+
 def delete_running_job(env: CheckedEnvironment, ref: ObjectRef, effect: Effect, pod_stays: bool) -> None:
     for job in _pick_job(env, ref):
         env.runner.kill(job, effect, pod_stays=pod_stays)
@@ -191,6 +200,9 @@ def delete_directly(env: CheckedEnvironment, ref: ObjectRef, propagation: Propag
         env.delete(*ref, policy=propagation)
     except Invalid:
         return
+    except InternalError:
+        assert not env.server.webhooks_respond
+        return
     if not is_deleting(obj):
         env.cloud.requested_deletions.add(uid_of(obj))
     if propagation == "Orphan":
@@ -217,6 +229,8 @@ def end_drain(env: CheckedEnvironment, ref: ObjectRef) -> None:
         kind = kind_of(ref)
         path = f"/apis/{kind.api_version}/namespaces/{TEAM}/{kind.plural}/{ref.name}"
         response = env.client.raw("DELETE", path)
+        if not env.server.webhooks_respond and response.status == 500:
+            return  # The webhook has failed closed, and Cluster API retries.
         assert response.status == 200, f"the request of Cluster API was denied: {response.data!r}"
         env.cloud.requested_deletions.add(uid_of(obj))
     _report_drained(env, ref)
@@ -232,6 +246,22 @@ def delete_owner(env: CheckedEnvironment, ref: ObjectRef) -> None:
     if (obj := env.object_of(ref)) is not None:
         env.cloud.requested_deletions.add(uid_of(obj))
     env.remove(OWNER_KINDS[ref.kind], ref.name)
+
+
+def replace_with_manifest(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    """Send the request of `kubectl replace`. If a manager admits it, the same manager then reconciles the object."""
+    if (obj := env.object_of(ref)) is None:
+        return
+    kept = ("name", "namespace", "labels", "resourceVersion")
+    metadata = {key: value for key, value in obj["metadata"].items() if key in kept}
+    try:
+        env.client.update(kind_of(ref), obj | {"metadata": metadata})
+    except (InternalError, Invalid):  # The webhook has failed closed, or has denied the request.
+        return
+    if env.server.webhooks_respond:
+        env.checked_reconcile(ref)
+    if env.object_of(ref) is not None and not owner_references(env.object_of(ref) or {}):
+        patch(env, ref, {"metadata": {"ownerReferences": obj["metadata"].get("ownerReferences")}})
 
 
 def remove_finalizers(env: CheckedEnvironment, ref: ObjectRef) -> None:
@@ -691,6 +721,27 @@ def restore_backup(env: CheckedEnvironment, ref: ObjectRef, options: RestoreOpti
     cloud.record_restore(known, lost=[other for other in cloud.modules if env.object_of(other) is None])
     cloud.requested_restores = set(env.backup.requested_restores)
     collect_garbage(env, ref)
+
+
+def restore_with_old_owner(env: CheckedEnvironment, ref: ObjectRef, kind: OwnerKind) -> None:
+    """Restore the namespace, but leave the Machine with the earlier UID of an owner of this kind.
+
+    The garbage collector deletes the Machine, and Cluster API then deletes its infrastructure. No user requested that.
+    """
+    restore_backup(env, ref, RestoreOptions())
+    machine = env.peek(MACHINE, MACHINE_REF.name)
+    if machine is None or is_deleting(machine) or not env.object_of(MACHINE_REF):
+        return
+    for _ in range(2):
+        env.checked_reconcile(MACHINE_REF)
+    group = CLUSTER.group if kind == "MachineSet" else f"controlplane.{CLUSTER.group}"
+    reference = {"apiVersion": f"{group}/{CLUSTER.version}", "kind": kind, "name": "owner", "uid": "earlier"}
+    metadata = {"finalizers": [MACHINE_FINALIZER], "ownerReferences": [reference]}
+    env.client.patch(MACHINE, MACHINE_REF.name, {"metadata": metadata}, TEAM)
+    env.client.delete(MACHINE, MACHINE_REF.name, TEAM, propagation_policy="Background")
+    set_machine_condition(env, MACHINE_REF, "Deleting", "True", "WaitingForInfrastructureDeletion")
+    env.delete(*MACHINE_REF)
+    env.checked_reconcile(MACHINE_REF)
 
 
 def restore_late_secrets(env: CheckedEnvironment, ref: ObjectRef) -> None:

@@ -41,6 +41,37 @@ def test_resource_created_during_api_outage_stays_tracked(
     assert env.status_and_reason(*target, "StateReadable") == expected
 
 
+@pytest.mark.parametrize("target", [MACHINE_REF, POOL_REF])
+def test_creation_without_a_response_is_not_repeated(env: CheckedEnvironment, target: ObjectRef) -> None:
+    starting_points.reset(env, starting_points.machine_and_pool_applying)
+    actions.lose_response(env, target)
+    run_normally(env)
+    actions.delete(env, target)
+    run_normally(env)
+    assert env.status_and_reason(*target, "StateReadable") == "False/ApplyOutcomeUnknown"
+    assert len(env.cloud.tracked(target)) == 1
+
+
+@pytest.mark.parametrize("has_manager", [True, False])
+def test_replacement_during_a_deletion_keeps_the_finalizer(
+    env: CheckedEnvironment, ref: ObjectRef, has_manager: bool
+) -> None:
+    starting_points.reset(env, starting_points.all_deleting)
+    with nullcontext() if has_manager else env.manager_down():
+        actions.replace_with_manifest(env, ref)
+    env.collect_garbage()
+    env.check_invariants()
+    assert env.has_finalizer(ref)
+
+
+@pytest.mark.parametrize("kind", get_args(actions.OwnerKind))
+def test_restore_with_an_old_owner_destroys_nothing(env: CheckedEnvironment, kind: actions.OwnerKind) -> None:
+    starting_points.reset(env, starting_points.all_ready)
+    actions.restore_with_old_owner(env, MACHINE_REF, kind)
+    run_normally(env, 2)
+    assert env.status_and_reason(*MACHINE_REF, "Paused") == "True/StaleOwnerReference"
+
+
 def test_crd_deletion_destroys_nothing(env: CheckedEnvironment, ref: ObjectRef) -> None:
     starting_points.reset(
         env, starting_points.cluster_ready if ref == CLUSTER_REF else starting_points.all_ready
@@ -159,7 +190,7 @@ def test_second_deletion_does_not_overtake_the_drain(
         actions.delete_directly(env, MACHINE_REF)
     run_normally(env, 2)
     assert env.cloud.tracked(MACHINE_REF)
-    assert is_deleting(env.get(*MACHINE_REF)) != manager_runs
+    assert not is_deleting(env.get(*MACHINE_REF))
     actions.end_drain(env, MACHINE_REF)
     run_normally(env, 2)
     assert (env.object_of(MACHINE_REF), env.cloud.tracked(MACHINE_REF)) == (None, [])
@@ -184,6 +215,7 @@ def test_interrupted_deletion_of_a_machine_needs_no_person(
     assert env.cloud.tracked(MACHINE_REF)
     with env.manager_down():
         actions.end_drain(env, MACHINE_REF)
+    actions.end_drain(env, MACHINE_REF)
     interrupt(env)
     run_normally(env, 3)
     assert (env.object_of(MACHINE_REF), env.cloud.tracked(MACHINE_REF)) == (None, [])

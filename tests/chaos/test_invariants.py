@@ -112,6 +112,7 @@ job_events = st.one_of(
     calls(actions.start_job),
     calls(actions.delete_running_job, effects, st.booleans()),
     calls(actions.api_outage_during_run, st.sampled_from(get_args(actions.OutageEnding))),
+    calls(actions.lose_response),
     calls(actions.take_backup),
     calls(actions.replace_key, accounts),
 )
@@ -144,6 +145,7 @@ common_actions = st.one_of(
     calls(actions.set_adopt, st.booleans()),
     calls(actions.delete_secrets, st.sampled_from(get_args(actions.SecretGroup))),
     calls(actions.delete_finished_jobs),
+    calls(actions.replace_with_manifest),
 )
 rare_actions = st.one_of(
     calls(actions.pause_object, st.booleans()),
@@ -208,18 +210,20 @@ disasters = st.one_of(
     calls(actions.restore_backup, restore_options),
     calls(actions.restore_backup, st.builds(RestoreOptions, st.just(Tool.KUBECTL), jobs=st.booleans())),
     calls(actions.api_outage_during_run, st.sampled_from(get_args(actions.OutageEnding))),
+    calls(actions.restore_with_old_owner, st.sampled_from(get_args(actions.OwnerKind))),
     calls(actions.restore_late_secrets),
     st.sampled_from([actions.reinstall_crd, actions.delete_crd]).flatmap(calls),
     calls(actions.hand_over, st.booleans()),
     calls(moves.move_cluster, st.none() | value_changes | run_requests | calls(actions.start_drain)),
 )
-#: No webhook fails closed for the requests of these actions, apart from those of the garbage collector.
+#: These actions tolerate a webhook that fails closed.
 outage_events = st.one_of(
     calls(actions.hand_over, st.booleans()),
     drain_events,
     calls(actions.finish_job, outcomes, effects),
     calls(actions.delete, propagations),
     calls(actions.delete_owner),
+    calls(actions.replace_with_manifest),
     calls(actions.delete_crd),
     calls(actions.delete_namespace, st.just("unchanged")),
 )
