@@ -12,7 +12,7 @@ import shutil
 import pytest
 from hack.management import KIND_CLUSTER
 from tests.e2e.artifacts import Artifacts
-from tests.e2e.cluster import Cluster, CommandFailed, Report, run
+from tests.e2e.cluster import Cluster, CommandFailed, Report, is_true, run
 from tests.e2e.control_plane import api_server_flag
 from tests.e2e.real_cluster import CONTROL_PLANE, ON_KIND, WORKERS, RealCluster, docker
 from tests.e2e.test_move import changes
@@ -125,6 +125,26 @@ def test_cluster_replaces_its_only_worker(page: Page, vms: RealCluster) -> None:
     vms.workload.kubectl("cordon", worker)
     vms.kubectl("delete", "machines.cluster.x-k8s.io", worker, "--wait=false")
     vms.management.until("the Machine is deleted", lambda: worker not in vms.machines())
+    until_complete(vms, 2)
+
+
+def test_cluster_recovers_from_the_loss_of_the_node_of_its_managers(page: Page, vms: RealCluster) -> None:
+    """Until a manager runs again, the API server rejects the deletion and the creation of TerraformMachines."""
+    (control_plane,), (worker,) = vms.nodes(CONTROL_PLANE), vms.nodes(WORKERS)
+    management = vms.management
+    management.kubectl("cordon", control_plane)
+    management.kubectl("delete", "pods", "--all", "--namespace=captf-system")
+
+    def are_on_worker() -> bool:
+        pods = management.list("pod", "captf-system")
+        return bool(pods) and all(is_true(pod, "Ready") and pod["spec"]["nodeName"] == worker for pod in pods)
+
+    management.until("every manager runs on the worker", are_on_worker)
+    management.kubectl("uncordon", control_plane)
+    docker("kill", worker)
+    vms.kubectl("delete", "machines.cluster.x-k8s.io", worker, "--wait=false", "--ignore-not-found")
+    # Kubernetes evicts the pods of a silent Node after five minutes, also those of Cluster API.
+    management.until("the Machine is deleted", lambda: worker not in vms.machines(), timeout=1200)
     until_complete(vms, 2)
 
 
