@@ -13,7 +13,7 @@ import pytest
 from tests.support.fake_server import documents
 
 from captf_controllers.api.kinds import MACHINE
-from captf_runtime.client import ApiError, Client, NotFound
+from captf_runtime.client import ApiError, Client, Conflict, NotFound
 from captf_runtime.objects import (
     CLUSTER_ROLE,
     CONFIG_MAP,
@@ -120,6 +120,34 @@ def api(server: Front) -> Iterator[Api]:
 
 # Writes
 
+
+@pytest.mark.parametrize(("before", "after"), [("", "ab"), ("abcd", "bde"), ("ab", "c"), ("ab", "")])
+def test_set_owner_references_returns_the_stored_object(api: Api, before: str, after: str) -> None:
+    def references(uids: str) -> list[Object]:
+        return [UNKNOWN_OWNER | {"name": uid, "uid": uid} for uid in uids]
+
+    created = api.create("a", body=data(3), ownerReferences=references(before))
+    result = api.client.set_owner_references(SECRET, created, references(after))
+    stored = api.find("a")
+    stored["metadata"].setdefault("ownerReferences", [])
+    assert result == stored
+    assert stored["metadata"]["ownerReferences"] == references(after)
+    with pytest.raises(Conflict):
+        api.client.set_owner_references(SECRET, created, references("z"))
+
+
+def test_writes_can_return_only_metadata(api: Api) -> None:
+    secret = {"metadata": {"name": "a", "finalizers": KEEP}, **data(3)}
+    created = api.client.create(SECRET, secret, api.namespace, metadata_only=True)
+    patched = api.patch("a", data(4), metadata_only=True)
+    pending = api.client.delete(
+        SECRET, "a", api.namespace, propagation_policy="Background", metadata_only=True
+    )
+    for response in (created, patched, pending):
+        assert (set(response), finalizers_of(response)) == ({"apiVersion", "kind", "metadata"}, KEEP)
+    assert (created["kind"], patched["kind"], api.find("a")["data"]) == ("Secret", "Secret", data(4)["data"])
+
+
 REJECTIONS: list[tuple[str, Callable[[Api], object]]] = [
     ("409 AlreadyExists", lambda api: api.create("a")),
     ("404 NotFound", lambda api: api.mark("b", labels={})),
@@ -127,6 +155,7 @@ REJECTIONS: list[tuple[str, Callable[[Api], object]]] = [
     ("404 NotFound", lambda api: Api(api.client, "nowhere").create("a")),
     ("404 NotFound", lambda api: api.patch("a", {"status": {}}, subresource="status")),
     ("409 Conflict", lambda api: api.mark("a", resourceVersion="1")),
+    ("422 Invalid", lambda api: api.patch("a", [{"op": "remove", "path": "/data/x"}], patch_type="json")),
     ("409 Conflict", lambda api: api.delete("a", uid="another")),
     ("409 Conflict", lambda api: api.delete("a", resource_version="1")),
     ("400 BadRequest", lambda api: api.patch("a", {"metadata": {"name": "b"}})),

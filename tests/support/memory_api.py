@@ -5,7 +5,7 @@ The hook `before` runs before every request and may raise to inject a fault. `wr
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from copy import deepcopy
 from typing import Any
 
@@ -80,6 +80,10 @@ class MemoryApi:
     def patch(self, kind: Kind, name: str, patch: Object, namespace: str = "", **options: Any) -> Object:
         part = options.get("subresource", "")
         return self._request("patch", kind, name, self.objects.patch, namespace, name, patch, part)
+
+    def set_owner_references(self, kind: Kind, obj: Object, references: Sequence[Object]) -> Object:
+        metadata = {"resourceVersion": obj["metadata"]["resourceVersion"], "ownerReferences": references}
+        return self.patch(kind, name_of(obj), {"metadata": metadata}, key_of(obj).namespace)
 
     def delete(self, kind: Kind, name: str, namespace: str = "", **options: Any) -> Object:
         expected = merge({}, {"uid": options.get("uid"), "resourceVersion": options.get("resource_version")})

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import re
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import lru_cache, partial
 from typing import Any, TypedDict, TypeVar, Unpack, cast
 from urllib.parse import quote, urlencode
 
 import msgspec
 
-from captf_runtime.client.errors import Gone
+from captf_runtime.client.errors import Conflict, Gone, Invalid
 from captf_runtime.client.lists import (
     ObjectList,
     RawPage,
@@ -21,15 +21,27 @@ from captf_runtime.client.lists import (
     split_page,
     stream_items,
 )
+from captf_runtime.client.owner_changes import owner_changes
 from captf_runtime.client.protocols import JsonPatch, PatchType, PropagationPolicy
 from captf_runtime.client.transport import LIST_TIMEOUT, READ_TIMEOUT, Cancellation
 from captf_runtime.clock import Clock
-from captf_runtime.objects import POD, Kind, Object, check_kind, metadata, name_of, namespace_of
+from captf_runtime.objects import (
+    POD,
+    Kind,
+    Object,
+    check_kind,
+    metadata,
+    name_of,
+    namespace_of,
+    resource_version_of,
+)
 
 PAGE_SIZE = 500
 
 METADATA_ONLY = "application/json;as=PartialObjectMetadata;g=meta.k8s.io;v=v1"
 _METADATA_ONLY_LIST = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1"
+#: A table with `includeObject=None` is the smallest response that has the object's resourceVersion.
+_TABLE = "application/json;as=Table;g=meta.k8s.io;v=v1"
 
 _PATCH_TYPES: dict[str, str] = {
     "merge": "application/merge-patch+json",
@@ -330,9 +342,13 @@ class Verbs(ABC):
         dry_run: bool = False,
         field_manager: str | None = None,
         field_validation: str | None = None,
+        metadata_only: bool = False,
         timeout: float | None = None,
     ) -> Object:
-        """Create an object and return the stored object. A `metadata.resourceVersion` in `obj` is not sent."""
+        """Create an object and return the stored object. A `metadata.resourceVersion` in `obj` is not sent.
+
+        With `metadata_only`, the response has only the object's metadata.
+        """
         obj = _with_plain_metadata(obj)
         namespace = namespace or namespace_of(obj)
         if kind.namespaced and not namespace:
@@ -345,7 +361,7 @@ class Verbs(ABC):
             del body["metadata"]["resourceVersion"]
         path = collection_path(kind, namespace if kind.namespaced else "")
         target = _target(path, _write_options(dry_run, field_manager, field_validation))
-        return fill_kind(self._write("create", target, body, timeout), kind)
+        return self._write_object("create", kind, target, body, timeout, metadata_only=metadata_only)
 
     def create_subresource(
         self,
@@ -386,7 +402,7 @@ class Verbs(ABC):
         obj = _with_plain_metadata(obj)
         path = object_path(kind, namespace_of(obj), name_of(obj), subresource)
         target = _target(path, _write_options(dry_run, field_manager, field_validation))
-        return fill_kind(self._write("update", target, _with_type_meta(kind, obj), timeout), kind)
+        return self._write_object("update", kind, target, _with_type_meta(kind, obj), timeout)
 
     def patch(
         self,
@@ -401,6 +417,7 @@ class Verbs(ABC):
         force: bool = False,
         field_validation: str | None = None,
         dry_run: bool = False,
+        metadata_only: bool = False,
         timeout: float | None = None,
     ) -> Object:
         """Patch an object and return the stored object.
@@ -409,6 +426,7 @@ class Verbs(ABC):
             patch: For `merge` (RFC 7386) and `strategic`, the fields to change. For `json` (RFC 6902), the list of
                 operations. For `apply` (server-side apply), all fields that `field_manager` owns.
             force: With `apply`, take ownership of fields that conflict with other field managers.
+            metadata_only: Return only the object's metadata.
         """
         if (patch_type == "json") != isinstance(patch, list):
             raise ValueError(
@@ -426,7 +444,41 @@ class Verbs(ABC):
         if force:
             query.append(("force", "true"))
         target = _target(object_path(kind, namespace, name, subresource), query)
-        return fill_kind(self._write("patch", target, body, timeout, _PATCH_TYPES[patch_type]), kind)
+        media = _PATCH_TYPES[patch_type]
+        return self._write_object("patch", kind, target, body, timeout, media, metadata_only=metadata_only)
+
+    def set_owner_references(self, kind: Kind, obj: Object, references: Sequence[Object]) -> Object:
+        """Replace the owner references of an object that has many. Only the changed entries are transferred.
+
+        References are compared by UID, and new ones are appended. The request also clears `metadata.managedFields`,
+        which repeats every UID, so do not use it for an object that a client manages with server-side apply.
+
+        Returns:
+            A copy of `obj` with its new references and resourceVersion. Changes by mutating webhooks are not shown.
+
+        Raises:
+            Conflict: The object has been modified since `obj` was read.
+        """
+        version = resource_version_of(obj)
+        changes, result = owner_changes(metadata(obj).get("ownerReferences") or (), references)
+        patch = [
+            {"op": "test", "path": "/metadata/resourceVersion", "value": version},
+            {"op": "add", "path": "/metadata/managedFields", "value": [{}]},
+            *changes,
+        ]
+        path = object_path(kind, namespace_of(obj), name_of(obj))
+        target = _target(path, [("includeObject", "None")])
+        try:
+            table = self._write("patch", target, patch, None, _PATCH_TYPES["json"], accept=_TABLE)
+        except Invalid as error:
+            # The server reports a failed test and an invalid object with the same status code.
+            live = self._call("GET", path, verb="get", headers={"Accept": METADATA_ONLY}, decode=_decode)
+            if resource_version_of(live) == version:
+                raise
+            raise Conflict(f"{kind.resource} {name_of(obj)!r} was modified after it was read") from error
+        stored = {**metadata(obj), "ownerReferences": result, "resourceVersion": resource_version_of(table)}
+        stored.pop("managedFields", None)
+        return {**obj, "metadata": stored}
 
     def delete(
         self,
@@ -439,6 +491,7 @@ class Verbs(ABC):
         resource_version: str | None = None,
         grace_period_seconds: int | None = None,
         dry_run: bool = False,
+        metadata_only: bool = False,
         timeout: float | None = None,
     ) -> Object:
         """Delete an object. Return a `Status`, or the object if its deletion is still pending, as with finalizers.
@@ -446,13 +499,15 @@ class Verbs(ABC):
         Args:
             propagation_policy: How dependents are deleted. It is required because the server's default differs by kind.
             uid, resource_version: Preconditions. If the object does not match them, the call raises `Conflict`.
+            metadata_only: Return only the metadata of an object whose deletion is pending.
         """
         options = _delete_options(propagation_policy, dry_run)
         if preconditions := _non_empty(uid=uid, resourceVersion=resource_version):
             options["preconditions"] = dict(preconditions)
         if grace_period_seconds is not None:
             options["gracePeriodSeconds"] = grace_period_seconds
-        return self._write("delete", object_path(kind, namespace, name), options, timeout)
+        accept = METADATA_ONLY if metadata_only else ""
+        return self._write("delete", object_path(kind, namespace, name), options, timeout, accept=accept)
 
     def delete_collection(
         self,
@@ -473,15 +528,37 @@ class Verbs(ABC):
         target = _target(collection_path(kind, namespace), selector_query(label_selector, field_selector))
         return self._write("deletecollection", target, _delete_options(propagation_policy, dry_run), timeout)
 
+    def _write_object(
+        self,
+        verb: str,
+        kind: Kind,
+        target: str,
+        body: object,
+        timeout: float | None,
+        media: str = _JSON,
+        *,
+        metadata_only: bool = False,
+    ) -> Object:
+        stored = self._write(
+            verb, target, body, timeout, media, accept=METADATA_ONLY if metadata_only else ""
+        )
+        return fill_kind(stored, kind, metadata_only=metadata_only)
+
     def _write(
-        self, verb: str, target: str, body: object, timeout: float | None, media: str = _JSON
+        self,
+        verb: str,
+        target: str,
+        body: object,
+        timeout: float | None,
+        media: str = _JSON,
+        accept: str = "",
     ) -> Object:
         return self._call(
             _METHODS.get(verb) or verb.upper(),
             target,
             verb=verb,
             body=_encode(body),
-            headers={"Content-Type": media},
+            headers={"Content-Type": media} | ({"Accept": accept} if accept else {}),
             timeout=timeout,
             read_timeout=LIST_TIMEOUT if verb == "deletecollection" else READ_TIMEOUT,
             decode=_decode,

@@ -27,6 +27,7 @@ from captf_runtime.objects import (
     name_of,
     uid_of,
 )
+from captf_runtime.testing.fake.json_patch import apply_json_patch
 from captf_runtime.testing.fake.store import Store, with_metadata
 from captf_runtime.testing.fake.validation import Problems, invalid, problems
 from captf_runtime.testing.front.status import ApiStatus, conflict, forbidden, object_error
@@ -125,11 +126,14 @@ class Objects(Store):
                 raise conflict(kind.plural, kind.group, name, "Precondition failed: the UID does not match")
             return self._replace(kind, old, _decoded(kind, namespace, given), subresource)
 
-    def patch(self, kind: Kind, namespace: str, name: str, patch: Object, subresource: str = "") -> Object:
-        """Apply a merge patch to an object, or to its status."""
+    def patch(
+        self, kind: Kind, namespace: str, name: str, patch: Object | list[Object], subresource: str = ""
+    ) -> Object:
+        """Apply a merge patch, or the operations of a JSON patch, to an object or to its status."""
         with self.lock:
             old = self.require(kind, namespace, name)
-            return self._replace(kind, old, _decoded(kind, namespace, merge(old, patch)), subresource)
+            new = apply_json_patch(old, patch) if isinstance(patch, list) else merge(old, patch)
+            return self._replace(kind, old, _decoded(kind, namespace, new), subresource)
 
     def delete(self, kind: Kind, namespace: str, name: str, options: Object) -> Object | None:
         """Delete an object with these `DeleteOptions`. Return the object if it still exists afterwards."""
@@ -203,6 +207,8 @@ def _with_part(obj: Object, part: str, source: Object) -> Object:
 def _decoded(kind: Kind, namespace: str, given: Object) -> Object:
     """Return a copy of the object with defaults applied and empty fields removed, as the API server decodes it."""
     metadata = {key: value for key, value in given.get("metadata", {}).items() if value}
+    if metadata.get("managedFields") == [{}]:  # This value clears the field.
+        del metadata["managedFields"]
     obj = given | {"kind": kind.kind, "apiVersion": kind.api_version, "metadata": metadata}
     if not kind.namespaced:
         metadata.pop("namespace", None)

@@ -41,7 +41,7 @@ class FakeApiServer(Front):
             client = Client.from_config(kubeconfig=server.kubeconfig())
 
     Every user has all permissions. Unsupported requests get a 400 response that names the feature: discovery, dry
-    runs, patches other than merge patches, and subresources other than `status`.
+    runs, server-side apply, strategic merge patches, and subresources other than `status`.
 
     Args:
         port: The port to listen on. 0 selects a free port.
@@ -156,13 +156,17 @@ class FakeApiServer(Front):
             case "list":
                 return self._pages.next(View(call, kind))
             case "create":
-                return objects.create(kind, info.namespace, _body(call.request))
+                return View(call, kind).show(objects.create(kind, info.namespace, _body(call.request)))
             case "update":
                 return objects.update(kind, info.namespace, info.name, _body(call.request), info.subresource)
             case "patch":
-                return objects.patch(kind, info.namespace, info.name, _body(call.request), info.subresource)
+                stored = objects.patch(
+                    kind, info.namespace, info.name, _patch(call.request), info.subresource
+                )
+                return View(call, kind).show(stored)
             case "delete":
-                return objects.delete(kind, info.namespace, info.name, _body(call.request)) or _DELETED
+                pending = objects.delete(kind, info.namespace, info.name, _body(call.request))
+                return View(call, kind).show(pending) if pending else _DELETED
             case "deletecollection":
                 view = View(call, kind)
                 listed = self._pages.next(view)
@@ -170,6 +174,17 @@ class FakeApiServer(Front):
                     objects.delete(kind, *key_of(obj), _body(call.request))
                 return listed
         raise _unsupported(call.request.method)
+
+
+def _patch(request: HttpRequest) -> Object | list[Object]:
+    if request.headers.get("content-type") != "application/json-patch+json":
+        return _body(request)
+    if request.parameter("dryRun"):
+        raise _unsupported("dry runs")
+    try:
+        return msgspec.json.decode(request.body, type=list[Object])
+    except (ValueError, RecursionError) as problem:
+        raise ApiStatus(400, f"the body is not a JSON patch: {problem}", "BadRequest") from problem
 
 
 def _body(request: HttpRequest) -> Object:
