@@ -5,6 +5,7 @@ from typing import Final
 # StateReadable
 DAMAGED: Final = "Damaged"
 TOO_LARGE: Final = "TooLarge"
+TOO_MANY_OUTPUTS: Final = "TooManyOutputs"
 OUTDATED: Final = "Outdated"
 #: An annotation is the only evidence that the object has applied.
 ANNOTATION_ONLY: Final = "AnnotationOnly"

@@ -152,6 +152,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.STATE_CORRUPT, ""): Advice(*do.RETAIN),  # Older managers do not record the cause.
     (reasons.STATE_CORRUPT, causes.DAMAGED): _UNREADABLE,
     (reasons.STATE_CORRUPT, causes.TOO_LARGE): Advice(do.SHRINK, do.LIST_LARGEST, *_NO_DESTROY),
+    (reasons.STATE_CORRUPT, causes.TOO_MANY_OUTPUTS): Advice(do.REMOVE_OUTPUTS, *_NO_DESTROY),
     (reasons.APPLY_OUTCOME_UNKNOWN, ""): Advice(do.CONFIRM, do.LIST_RESOURCES, *_NO_DESTROY),
     (reasons.STATE_LOCKED, ""): Advice(do.UNLOCK),
     (reasons.RETAINED_STATE_FOUND, ""): Advice(do.ADOPT, do.LIST_RETAINED, do.DELETE_RETAINED),

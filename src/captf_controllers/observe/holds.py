@@ -35,6 +35,7 @@ class StateHold:
         job: the apply Job whose outcome is unknown. Set only with `ApplyOutcomeUnknown`.
         annotation: the annotation that is the only evidence for the hold, if any. A user may remove it.
         too_large: the state is undamaged but exceeds the reader's limit, so a backup must not replace it.
+        too_many_outputs: that limit is the number of outputs, so removing resources does not help.
     """
 
     reason: str
@@ -42,6 +43,7 @@ class StateHold:
     job: str = ""
     annotation: str = ""
     too_large: bool = False
+    too_many_outputs: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -656,6 +656,14 @@ SHRINK = Option(
         destroying=f"save the state, stop tracking its largest resources, and then destroy the rest. {_HOW_TO_SHRINK}",
     ),
 )
+_REMOVE_OUTPUTS = "remove the outputs that the module does not declare from the state"
+REMOVE_OUTPUTS = Option(
+    f"{_REMOVE_OUTPUTS}; {_NO_BACKUP}",
+    _PULL,
+    "$${EDITOR:-vi} $name.tfstate",
+    f"captf state push {_TARGET} -f $name.tfstate && rm $name.tfstate",
+    destroying=f"{_REMOVE_OUTPUTS}, and then destroy every resource in it; {_NO_BACKUP}",
+)
 START_FRESH = Option(
     "start fresh with a first apply, only if none of the infrastructure exists",
     "$override",

@@ -49,7 +49,6 @@ CREDENTIALS: Final = (types.IDENTITY_ALLOWED, types.CREDENTIALS_MIRRORED, types.
 
 #: Starts the message of a hold. `captf why` omits it, because its title says the same.
 HELD_PREFIX: Final = "Deletion is held: "
-_SHRUNK: Final = "you make the state smaller with captf state rm"
 _UNKNOWN_FAILURE: Final = FailedJob(
     "", reasons.DESTROY_FAILED, "the last destroy failed", causes.UNKNOWN_FAILURE
 )
@@ -109,11 +108,19 @@ def wait(
     return Wait(reason, requeue_after, (reported,), context, f"{cause}.")
 
 
+def _how_to_shrink(hold: StateHold) -> str:
+    if hold.too_many_outputs:
+        return "you remove outputs from the state with captf state pull and captf state push"
+    return "you make the state smaller with captf state rm"
+
+
 def _state_condition(hold: StateHold, message: str) -> Observation:
     """Return `StateReadable` for a hold, with the cause and the Job that its advice depends on."""
     cause = {ACCEPT_STATE: causes.OUTDATED, START_FRESH: causes.ANNOTATION_ONLY}.get(hold.annotation, "")
     if hold.reason == reasons.STATE_CORRUPT:
         cause = causes.TOO_LARGE if hold.too_large else causes.DAMAGED
+    if hold.too_many_outputs:
+        cause = causes.TOO_MANY_OUTPUTS
     return Observation(types.STATE_READABLE, types.FALSE, hold.reason, message, hold.job, cause)
 
 
@@ -124,7 +131,7 @@ def for_state(subject: Subject, hold: StateHold) -> Wait:
     """Return the wait of an object whose state is lost, unreadable or incomplete."""
     until = "the state is restored, from a backup or with the management cluster"
     if hold.job or hold.too_large:
-        until = "this is resolved" if hold.job else _SHRUNK
+        until = "this is resolved" if hold.job else _how_to_shrink(hold)
     condition = _state_condition(hold, sentence(hold.detail))
     return wait(subject, "StateHeld", delays.STATE, condition, {}, f"No Job runs until {until}.")
 
@@ -209,7 +216,7 @@ def for_hold(facts: Facts, hold: StateHold) -> Wait:
     ignored = ""
     if facts.abandon is not None and not facts.abandon_requested:
         ignored = f"The value {messages.quoted(facts.abandon)} of {keys.ABANDON_INFRASTRUCTURE} is ignored."
-    advice = f"No destroy runs until {_SHRUNK}. {ignored}".strip() if hold.too_large else ignored
+    advice = f"No destroy runs until {_how_to_shrink(hold)}. {ignored}".strip() if hold.too_large else ignored
     condition = _state_condition(hold, f"{HELD_PREFIX}{hold.detail}")
     context = deletion_context(facts, abandonable=True)
     held = wait(facts.subject, "DeletionHeld", delays.STATE, condition, context, advice)

@@ -72,13 +72,17 @@ class StateUnreadable(Exception):
     """A state exists and cannot be read. The message gives the cause and quotes none of the state.
 
     `too_large` means that the state exceeds a limit of the reader and shows no damage up to that limit.
+    `too_many_outputs` means that this limit is `MAX_OUTPUTS`.
     """
 
-    def __init__(self, problem: StateProblem, message: str, *, too_large: bool = False) -> None:
+    def __init__(
+        self, problem: StateProblem, message: str, *, too_large: bool = False, too_many_outputs: bool = False
+    ) -> None:
         super().__init__(message)
         self.problem = problem
         self.message = message
         self.too_large = too_large
+        self.too_many_outputs = too_many_outputs
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,6 +167,7 @@ class StateReading:
     message: str = ""
     #: The state is not damaged as far as it was read, but it exceeds the reader's limit.
     too_large: bool = False
+    too_many_outputs: bool = False
 
     @property
     def readable(self) -> bool:
@@ -213,7 +218,12 @@ def classify(suffix: str, secrets: Sequence[Object]) -> StateReading:
     try:
         return StateReading(state=parse_payload(assemble(names.state_secret(suffix), secrets)))
     except StateUnreadable as error:
-        return StateReading(problem=error.problem, message=error.message, too_large=error.too_large)
+        return StateReading(
+            problem=error.problem,
+            message=error.message,
+            too_large=error.too_large,
+            too_many_outputs=error.too_many_outputs,
+        )
 
 
 def too_many(count: int) -> StateUnreadable:
@@ -352,7 +362,9 @@ class Entry(msgspec.Struct, gc=False):
             message = (
                 f"the state is too large: it has more than the {self.limit} {self.plural} that CAPTF reads"
             )
-            raise StateUnreadable(StateProblem.CORRUPT, message, too_large=True)
+            raise StateUnreadable(
+                StateProblem.CORRUPT, message, too_large=True, too_many_outputs=isinstance(self, _Output)
+            )
 
 
 def decode_limited(decode: Callable[[bytes], T], content: bytes) -> T:

@@ -6,11 +6,12 @@ import json
 from pathlib import Path
 
 import pytest
-from tests.support import situations
+from tests.support import situations, state_secrets
 from tests.support.command_line import CommandLine, CommandResult
 from tests.support.deletion_case import Case, arguments_of, image_of
 
 from captf_controllers.api import annotations as keys
+from captf_controllers.state.parsing import MAX_OUTPUTS
 from captf_runtime.objects import is_deleting
 
 
@@ -233,6 +234,39 @@ def test_machines_get_the_exports_of_a_pushed_copy(
     harness.finish_job(harness.running_job("prod", op="restore"))
     machine_case.settle()
     assert machine_case.status_and_reason("DependenciesReady").endswith(f"/{reason}")
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_advice_for_too_many_outputs_makes_the_state_readable(
+    captf: CommandLine, case: Case, tmp_path: Path, is_deleted: bool
+) -> None:
+    case.provision()
+    document = captf.on(case, "state pull").json
+    surplus = {f"o{number}": {"value": 0, "type": "number"} for number in range(MAX_OUTPUTS)}
+    spoiled = document | {"serial": 5, "outputs": document["outputs"] | surplus}
+    case.harness.write_state(
+        case.kind,
+        case.name,
+        cluster=case.cluster,
+        payload=state_secrets.payload(json.dumps(spoiled).encode()),
+    )
+    if is_deleted:
+        case.delete()
+    case.settle()
+    advice = " ".join([case.message("StateReadable"), *captf.commands(case)])
+    assert "captf state push" in advice
+    assert "state rm" not in advice
+    assert "restore" not in advice
+
+    (file := tmp_path / "copy").write_text(json.dumps(spoiled | {"outputs": document["outputs"]}))
+    assert captf.on(case, f"state push -y --no-wait -f {file}").code == 0
+    case.settle()
+    case.harness.finish_job(case.job("restore"))
+    case.advance(1)
+    case.settle()
+    assert captf.on(case, "state pull").json["outputs"] == document["outputs"]
+    assert captf.on(case, "state list").text == "x.r0\n"
+    assert case.status_and_reason("StateReadable").startswith("True/")
 
 
 def test_deletion_rejects_an_outdated_copy(captf: CommandLine, machine_case: Case, tmp_path: Path) -> None:

@@ -82,11 +82,13 @@ unreadable = builds_all(
     job=st.just(""),
     annotation=st.sampled_from(("", "", ACCEPT_STATE, START_FRESH)),
     too_large=st.booleans(),
+    too_many_outputs=st.booleans(),
 ).map(
     lambda hold: dataclasses.replace(
         hold,
         annotation=hold.annotation if hold.reason == "StateLost" else "",
         too_large=hold.too_large and hold.reason == "StateCorrupt",
+        too_many_outputs=hold.too_many_outputs and hold.too_large and hold.reason == "StateCorrupt",
     )
 )
 unknown_outcome = st.builds(StateHold, st.just("ApplyOutcomeUnknown"), texts, names)  # type: ignore[arg-type]
