@@ -97,5 +97,12 @@ class LaggingCache:
                 return seconds <= timeout
         return True
 
+    def wait_for_deleted(self, kind: Kind, key: ObjectKey, uid: str, timeout: float) -> bool:
+        for seconds, change in self._pending_changes(kind.kind):
+            if change.after is None and change.before and change.before["metadata"]["uid"] == uid:
+                self._clock.advance(min(seconds, timeout))
+                return seconds <= timeout
+        return all(obj["metadata"]["uid"] != uid for obj in self._find(kind, key.namespace, key.name, ""))
+
     def lookup_versions(self, read: Read) -> Versions | None:
         return versions_of(self._find(read.kind, read.namespace, read.name, read.selector))

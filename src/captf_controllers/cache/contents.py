@@ -12,6 +12,7 @@ from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.cache.reads import Read, Versions, versions_of
 from captf_controllers.identity.mirror import mirrored_identity
 from captf_runtime.objects import (
+    SECRET,
     Kind,
     Object,
     generation_of,
@@ -35,11 +36,13 @@ class _Entry(NamedTuple):
 class ContentCache:
     """An LRU cache of objects, shared by all reconciles. Thread-safe.
 
-    Of an object that is larger than 1/64 of `max_bytes`, only the metadata is stored.
+    Of an object that is larger than 1/64 of `max_bytes`, only the metadata is stored. A credential mirror may have
+    a quarter of `max_bytes`, because it grows with the number of objects that read it.
     """
 
     def __init__(self, max_bytes: int = 16 * 2**20) -> None:
-        self._lock, self._max_object_bytes = threading.Lock(), max_bytes // 64
+        self._lock = threading.Lock()
+        self._max_bytes = max_bytes
         self._entries: LRUCache[tuple[Kind, str, str], _Entry] = LRUCache(
             max_bytes, lambda entry: len(entry.json) + _ENTRY_OVERHEAD_BYTES
         )
@@ -51,17 +54,27 @@ class ContentCache:
         key, version = (kind, namespace_of(obj), name_of(obj)), resource_version_of(obj)
         metadata = {field: value for field, value in obj["metadata"].items() if field != "managedFields"}
         json = msgspec.json.encode({**obj, "metadata": metadata})
-        if len(json) > self._max_object_bytes:
+        if len(json) > self._max_bytes // (4 if mirrored_identity(obj) else 64):
             json, full = msgspec.json.encode(_metadata_only(kind, metadata)), False
         with self._lock:
             if kind == TERRAFORM_CLUSTER_IDENTITY:
                 self._equivalent[name_of(obj), version] = uid_of(obj), str(generation_of(obj))
-            if full or key not in self._entries or self._entries[key].version != version:
+            entry = self._entries.get(key)
+            if entry is None or not self._covers(key, entry, version) or (full and not entry.full):
                 self._entries[key] = _Entry(version, json, full)
 
-    def store_write(self, kind: Kind, before: Object | None, after: Object) -> None:
+    def _covers(self, key: tuple[Kind, str, str], entry: _Entry, version: str) -> bool:
+        """Return whether the entry has this version, or a later one in which this process changed only the owners."""
+        kind, _, name = key
+        stored = name, entry.version
+        wanted = name, version
+        if kind != SECRET:
+            return stored == wanted
+        return self._equivalent.get(stored, stored) == self._equivalent.get(wanted, wanted)
+
+    def store_write(self, kind: Kind, before: Object | None, after: Object, *, full: bool = True) -> None:
         """Store the response to a write. `before` is the previous version, if it is known."""
-        self.store(kind, after, full=True)
+        self.store(kind, after, full=full)
         if before and mirrored_identity(after) and _without_owners(before) == _without_owners(after):
             (old,), (new,) = versions_of([before]), versions_of([after])
             with self._lock:
@@ -70,6 +83,8 @@ class ContentCache:
     def find(self, read: Read, versions: Versions, *, full: bool) -> list[Object] | None:
         """Return copies of the cached objects that have exactly the given names and resourceVersions.
 
+        A credential mirror may be returned in a later version, if this process has changed only its owners.
+
         Returns None if a version is not stored, or if `versions` is empty although the object is known to exist.
         """
         found = []
@@ -77,8 +92,9 @@ class ContentCache:
             if not versions and (read.kind, read.namespace, read.name) in self._entries:
                 return None
             for name, version in sorted(versions):
-                entry = self._entries.get((read.kind, read.namespace, name))
-                if entry is None or entry.version != version or (full and not entry.full):
+                key = read.kind, read.namespace, name
+                entry = self._entries.get(key)
+                if entry is None or not self._covers(key, entry, version) or (full and not entry.full):
                     return None
                 found.append(entry.json)
         decoded = map(msgspec.json.decode, found)

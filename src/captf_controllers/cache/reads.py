@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from typing import NamedTuple, Protocol
 
 from captf_runtime.cache import Header
@@ -66,6 +67,15 @@ class CacheReader(Protocol):
 
     def wait_for(self, kind: Kind, key: ObjectKey, resource_version: str, timeout: float) -> bool: ...
 
+    def wait_for_deleted(self, kind: Kind, key: ObjectKey, uid: str, timeout: float) -> bool: ...
+
+
+def iterate_cached(cache: CacheReader, namespace: str, kind: Kind) -> Iterator[Object]:
+    """Yield the cached objects of a kind. Unlike a list, this decodes only the objects that the caller takes."""
+    for header in cache.headers(kind, namespace):
+        with suppress(NotFound):
+            yield cache.get(kind, header.name, namespace)
+
 
 class RecordingCache:
     """A `CacheReader` that adds each read to the `ReadSet` of a reconcile."""
@@ -74,6 +84,7 @@ class RecordingCache:
         self._cache = cache
         self._reads = reads
         self.wait_for = cache.wait_for
+        self.wait_for_deleted = cache.wait_for_deleted
 
     def get(self, kind: Kind, name: str, namespace: str = "") -> Object:
         read = Read(False, kind, namespace, name)

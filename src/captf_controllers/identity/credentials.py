@@ -18,8 +18,8 @@ from captf_controllers.api.workspace import IdentityRef
 from captf_controllers.identity.allowed import namespace_allowed
 from captf_controllers.identity.copies import keep_copies
 from captf_controllers.identity.mirror import (
-    MirrorConflict,
     MirrorResult,
+    MirrorUnavailable,
     drop_mirror_owner,
     ensure_mirror,
     find_mirror,
@@ -104,19 +104,27 @@ class Credentials:
 
 
 def prepare_credentials(
-    client: Verbs, request: CredentialsRequest, events: Events, *, clock: Clock = SYSTEM_CLOCK
+    client: Verbs,
+    request: CredentialsRequest,
+    events: Events,
+    *,
+    cache: Reader | None = None,
+    clock: Clock = SYSTEM_CLOCK,
 ) -> Credentials:
     """Check the identity, and create or update the copies, the credential mirror and the runner's RBAC objects.
 
     API errors are returned in the result. While the identity is denied, its mirror is removed and no RBAC object is
     written. The identity's source Secret is never modified.
+
+    Args:
+        cache: reads the mirror of an identity that exists and allows the namespace. The default is `client`.
     """
     kept = keep_copies(client, request.owner.namespace, request.references)
     copies = kept if request.deleting else {}
     if is_local_secret(request.reference):
         credentials = _prepare_local_secret(client, request, copies)
     else:
-        credentials = _prepare_mirror(client, request, events, clock)
+        credentials = _prepare_mirror(client, cache or client, request, events, clock)
     if request.mirrors and not request.job_running and credentials.error is None:
         _leave_other_mirrors(client, request, events)
     if credentials.first_not_true is not None:
@@ -152,7 +160,9 @@ def _prepare_local_secret(client: Verbs, request: CredentialsRequest, copies: Co
     )
 
 
-def _prepare_mirror(client: Verbs, request: CredentialsRequest, events: Events, clock: Clock) -> Credentials:
+def _prepare_mirror(
+    client: Verbs, cache: Reader, request: CredentialsRequest, events: Events, clock: Clock
+) -> Credentials:
     reference, namespace = request.reference, request.owner.namespace
     if reference is None or not reference.name:
         return _not_allowed(
@@ -200,12 +210,12 @@ def _prepare_mirror(client: Verbs, request: CredentialsRequest, events: Events, 
         return _not_allowed(FALSE, reasons.CREDENTIALS_INCOMPLETE, message)
     allowed = Observation(types.IDENTITY_ALLOWED, TRUE, reasons.IDENTITY_ALLOWED)
     try:
-        mirror = ensure_mirror(client, identity, source, request.owner, clock)
-    except (ApiError, MirrorConflict) as error:
+        mirror = ensure_mirror(client, cache, identity, source, request.owner, clock)
+    except (ApiError, MirrorUnavailable) as error:
         text = _failure_message("The credential mirror", error)
         failed = Observation(types.CREDENTIALS_MIRRORED, FALSE, reasons.MIRROR_FAILED, text)
-        # A user must resolve a name conflict, so it is not retried as an error.
-        return Credentials((allowed, failed), error=None if isinstance(error, MirrorConflict) else error)
+        # A user must resolve a name conflict or a full mirror, so it is not retried as an error.
+        return Credentials((allowed, failed), error=None if isinstance(error, MirrorUnavailable) else error)
     mirrored = Observation(types.CREDENTIALS_MIRRORED, TRUE, reasons.MIRRORED)
     return Credentials((allowed, mirrored), secret_name=mirror)
 
@@ -369,7 +379,7 @@ def _leave_other_mirrors(client: Verbs, request: CredentialsRequest, events: Eve
 
 
 def leave_credentials_mirror(
-    client: Verbs, owner: Owner, identity: IdentityRef | None, events: Events
+    client: Verbs, cache: Reader, owner: Owner, identity: IdentityRef | None, events: Events
 ) -> bool:
     """Remove the object's owner reference from the namespace's copy of the credentials Secret (the mirror).
 
@@ -377,12 +387,13 @@ def leave_credentials_mirror(
     """
     if identity is None or identity.kind == "Secret":
         return True
-    return (
-        leave_mirror(client, owner.namespace, owner.uid, identity.name, events) is not MirrorResult.CONFLICT
-    )
+    result = leave_mirror(client, owner.namespace, owner.uid, identity.name, events, cache=cache)
+    return result is not MirrorResult.CONFLICT
 
 
-def leave_mirror(client: Verbs, namespace: str, uid: str, identity: str, events: Events) -> MirrorResult:
+def leave_mirror(
+    client: Verbs, namespace: str, uid: str, identity: str, events: Events, *, cache: Reader | None = None
+) -> MirrorResult:
     """Remove the object's owner reference from the namespace's copy (mirror) of an identity's Secret.
 
     Delete the copy if no owner is left.
@@ -390,7 +401,7 @@ def leave_mirror(client: Verbs, namespace: str, uid: str, identity: str, events:
     Raises:
         ApiError: a request failed.
     """
-    result = drop_mirror_owner(client, namespace, uid, identity)
+    result = drop_mirror_owner(client, cache or client, namespace, uid, identity)
     if result is MirrorResult.DELETED:
         events.normal(
             reasons.EVENT_MIRROR_REMOVED,

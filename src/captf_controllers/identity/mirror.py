@@ -3,39 +3,34 @@
 A Job never reads the identity's source Secret. Every object that uses the mirror has a non-controller owner reference
 on it, so the garbage collector deletes the mirror after the last object even if no cleanup runs.
 
+The mirror's size depends on the number of its owners, so adding or removing one does not transfer the Secret. The
+functions read it from a cache, patch single entries, and combine the changes of concurrent reconciles in one request.
+Every write has a resourceVersion precondition. A failed write makes the next read go to the API server.
+
 A Secret that has the mirror's name but not its label and annotation is never modified or deleted.
 """
 
 from __future__ import annotations
 
 import base64
-import threading
 from collections.abc import Mapping
-from contextlib import AbstractContextManager, suppress
+from contextlib import suppress
 from enum import Enum
 from hashlib import sha256
 from typing import Any
 
 from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.owner import Owner
-from captf_runtime.client import AlreadyExists, Conflict, NotFound, retry_on_conflict
+from captf_controllers.identity.mirror_owners import MAX_MIRROR_BYTES, OwnerQueue, owner_queue, owners_after
+from captf_runtime.client import AlreadyExists, Conflict, NotFound, Reader, retry_on_conflict
 from captf_runtime.client.deletes import delete_as_read
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.clock import SYSTEM_CLOCK, Clock
-from captf_runtime.objects import (
-    SECRET,
-    Object,
-    annotations_of,
-    labels_of,
-    name_of,
-    namespace_of,
-    resource_version_of,
-)
-from captf_runtime.resources.owners import references_with
+from captf_runtime.objects import SECRET, Object, annotations_of, labels_of
 
 
-class MirrorConflict(Exception):
-    """An unrelated Secret has the name that the copy of an identity's credentials needs. A retry does not help."""
+class MirrorUnavailable(Exception):
+    """An unrelated Secret has the mirror's name, or the mirror has no room for another owner. A user must act."""
 
 
 class MirrorResult(Enum):
@@ -78,76 +73,92 @@ def is_mirror_of(secret: Mapping[str, Any], identity: str) -> bool:
     return identity != "" and mirrored_identity(secret) == identity
 
 
-def _desired_mirror(mirror: Object, source: Object, owner: Owner) -> Object:
-    """Build the Secret that copies an identity's credentials into the owner's namespace.
-
-    An owner reference to an earlier object with the same name is replaced.
-    """
+def _with_source(mirror: Object, source: Object) -> Object:
+    """Return the mirror with the data of the identity's Secret, and the label and annotation that go with it."""
     metadata = mirror["metadata"] | {
         "labels": labels_of(mirror) | {labels.MANAGED: labels.TRUE},
         "annotations": annotations_of(mirror) | {storage_keys.SOURCE_HASH: source_hash(secret_bytes(source))},
     }
-    if all(reference.get("uid") != owner.uid for reference in metadata.get("ownerReferences") or ()):
-        metadata["ownerReferences"] = references_with(mirror, owner.reference())
     data = source.get("data") or {}
     return mirror | {"metadata": metadata} | ({"data": data} if data or mirror.get("data") else {})
 
 
-_LOCKS = tuple(threading.RLock() for _ in range(64))
+def _new_mirror(name: str, identity: str, source: Object, owner: Owner) -> Object:
+    metadata = {
+        "name": name,
+        "namespace": owner.namespace,
+        "labels": {labels.MIRRORED: labels.TRUE},
+        "annotations": {storage_keys.IDENTITY: identity},
+        "ownerReferences": [owner.reference().to_dict()],
+    }
+    # The mirror is always Opaque, because the API server requires certain keys in Secrets of other types.
+    return _with_source({"metadata": metadata, "type": "Opaque"}, source)
 
 
-def _owners_lock(namespace: str, identity: str) -> AbstractContextManager[object]:
-    """Return the thread lock for updating the owner references of a copied credentials Secret.
+def _has_owner(references: list[Object], uid: str) -> bool:
+    return any(reference["uid"] == uid for reference in references)
 
-    Without it, most concurrent updates would conflict.
-    """
-    return _LOCKS[hash((namespace, identity)) % len(_LOCKS)]
+
+def _owners_of(mirror: Object) -> list[Object]:
+    return mirror["metadata"].get("ownerReferences") or []
 
 
 def ensure_mirror(
-    client: Verbs, identity: str, source: Object, owner: Owner, clock: Clock = SYSTEM_CLOCK
+    client: Verbs, cache: Reader, identity: str, source: Object, owner: Owner, clock: Clock = SYSTEM_CLOCK
 ) -> str:
     """Create or update the copy (mirror) of an identity's Secret in the owner's namespace, and return its name.
 
-    The owner is added to the copy's owner references.
+    The owner is added to the copy's owner references, where it replaces an earlier object with the same name.
+
+    Args:
+        cache: reads the mirror. It may lag, but must show the writes of `client`.
 
     Raises:
-        MirrorConflict: a Secret with that name is not the mirror of this identity.
+        MirrorUnavailable: a Secret with that name is not the mirror of this identity, or the mirror is full.
         ApiError: a request failed. Conflicts are retried a few times first.
     """
     name = names.credential_mirror(identity)
+    queue = owner_queue(owner.namespace, identity)
 
-    def ensure() -> str:
-        try:
-            mirror = client.get(SECRET, name, owner.namespace)
-        except NotFound:
+    def ensure() -> None:
+        with queue.turn(owner.uid, owner.reference()):
             try:
-                client.create(SECRET, _new_mirror(name, identity, source, owner), owner.namespace)
-            except AlreadyExists:
+                mirror = cache.get(SECRET, name, owner.namespace)
+            except NotFound:
+                with suppress(AlreadyExists):
+                    client.create(SECRET, _new_mirror(name, identity, source, owner), owner.namespace)
+                    return
                 mirror = client.get(SECRET, name, owner.namespace)
-            else:
-                return name
-        if not is_mirror_of(mirror, identity):
-            raise MirrorConflict(
-                f"Secret {owner.namespace}/{name} exists but is not the mirror of this identity (it needs the label "
-                f"{labels.MIRRORED}=true and the annotation {storage_keys.IDENTITY}={identity}); it is "
-                "never overwritten: remove or rename it"
-            )
-        if (wanted := _desired_mirror(mirror, source, owner)) != mirror:
-            client.update(SECRET, wanted)
-        return name
-
-    def ensure_locked() -> str:
-        with _owners_lock(owner.namespace, identity):
-            return ensure()
+            if not is_mirror_of(mirror, identity):
+                raise MirrorUnavailable(
+                    f"Secret {owner.namespace}/{name} exists but is not the mirror of this identity (it needs the "
+                    f"label {labels.MIRRORED}=true and the annotation {storage_keys.IDENTITY}={identity}); it is "
+                    "never overwritten: remove or rename it"
+                )
+            if (wanted := _with_source(mirror, source)) != mirror:
+                mirror = client.update(SECRET, wanted)
+            if not _has_owner(_owners_of(mirror), owner.uid):
+                _add_owner(client, mirror, owner, queue)
 
     try:
-        return ensure()
-    except Conflict:
-        return retry_on_conflict(ensure_locked, clock=clock)
+        retry_on_conflict(ensure, clock=clock)
+    except NotFound:
+        ensure()  # The cache showed a deleted mirror. The failed write has removed it from the cache.
+    return name
 
 
-def find_mirror(client: Verbs, namespace: str, identity: str) -> Object | None:
+def _add_owner(client: Verbs, mirror: Object, owner: Owner, queue: OwnerQueue) -> None:
+    references = owners_after(mirror, queue.changes())
+    if not _has_owner(references, owner.uid):
+        raise MirrorUnavailable(
+            f"Secret {owner.namespace}/{mirror['metadata']['name']} lists each of the {len(references)} objects that "
+            f"use this identity in the namespace, and has reached its limit of {MAX_MIRROR_BYTES // 1024} KiB. Delete "
+            "objects, or give new objects another TerraformClusterIdentity, which may name the same Secret"
+        )
+    client.set_owner_references(SECRET, mirror, references)
+
+
+def find_mirror(reader: Reader, namespace: str, identity: str) -> Object | None:
     """Return the namespace's copy (mirror) of an identity's Secret, or None.
 
     The identity's name may come from an untrusted annotation.
@@ -155,7 +166,7 @@ def find_mirror(client: Verbs, namespace: str, identity: str) -> Object | None:
     name = names.credential_mirror(identity)
     with suppress(NotFound):
         if names.is_valid_object_name(name) and is_mirror_of(
-            found := client.get(SECRET, name, namespace), identity
+            found := reader.get(SECRET, name, namespace), identity
         ):
             return found
     return None
@@ -170,7 +181,7 @@ def remove_mirror(client: Verbs, namespace: str, identity: str) -> bool:
     return False
 
 
-def drop_mirror_owner(client: Verbs, namespace: str, uid: str, identity: str) -> MirrorResult:
+def drop_mirror_owner(client: Verbs, cache: Reader, namespace: str, uid: str, identity: str) -> MirrorResult:
     """Remove the object's owner reference from the namespace's copy (mirror) of an identity's Secret.
 
     Delete the copy if no owner is left.
@@ -178,34 +189,29 @@ def drop_mirror_owner(client: Verbs, namespace: str, uid: str, identity: str) ->
     The result `CONFLICT` means that the mirror was modified concurrently and is unchanged by this call. The caller
     should keep its finalizer and requeue.
 
+    Args:
+        cache: reads the mirror. It may lag, but must show the writes of `client`.
+
     Raises:
         ApiError: a request failed.
     """
+    queue = owner_queue(namespace, identity)
     try:
-        with _owners_lock(namespace, identity), suppress(NotFound):
-            if mirror := find_mirror(client, namespace, identity):
-                return _drop_owner(client, mirror, uid)
+        with queue.turn(uid, None), suppress(NotFound):
+            if mirror := find_mirror(cache, namespace, identity):
+                return _drop_owner(client, mirror, uid, queue)
     except Conflict:
         return MirrorResult.CONFLICT
     return MirrorResult.KEPT
 
 
-def _drop_owner(client: Verbs, mirror: Object, uid: str) -> MirrorResult:
-    owners = mirror["metadata"].get("ownerReferences") or []
-    left = [reference for reference in owners if reference.get("uid") != uid]
-    if not left:
+def _drop_owner(client: Verbs, mirror: Object, uid: str, queue: OwnerQueue) -> MirrorResult:
+    references = owners_after(mirror, queue.changes())
+    if not references:
         # This includes a mirror without owners, which an orphan deletion leaves and nothing else would delete.
         delete_as_read(client, SECRET, mirror)
         return MirrorResult.DELETED
-    if left == owners:
+    if not _has_owner(_owners_of(mirror), uid):
         return MirrorResult.KEPT
-    patch = {"metadata": {"resourceVersion": resource_version_of(mirror), "ownerReferences": left}}
-    client.patch(SECRET, name_of(mirror), patch, namespace_of(mirror))
+    client.set_owner_references(SECRET, mirror, references)
     return MirrorResult.DROPPED
-
-
-def _new_mirror(name: str, identity: str, source: Object, owner: Owner) -> Object:
-    marks = {"labels": {labels.MIRRORED: labels.TRUE}, "annotations": {storage_keys.IDENTITY: identity}}
-    # The mirror is always Opaque, because the API server requires certain keys in Secrets of other types.
-    empty = {"metadata": {"name": name, "namespace": owner.namespace, **marks}, "type": "Opaque"}
-    return _desired_mirror(empty, source, owner)

@@ -227,6 +227,8 @@ class Claim:
         self._takes_write_lease = gated and leases.write in leases.own
         self._checks_write_lease = gated and not self._takes_write_lease
         self._unshared: list[Object] = []
+        #: The run lease as `use` last saw it.
+        self._used: Object = {}
 
     def acquire(self) -> Blocker | None:
         """Try once to acquire all leases that the Job needs. Return None on success, or else the reason to wait.
@@ -260,7 +262,7 @@ class Claim:
 
         Return "" if the Job may be created, or else the reason why it may not.
         """
-        clock, lease = self.leases.clock, self._lease_of_check() or self.leases.read(self.leases.run) or {}
+        clock, lease = self.leases.clock, self._written_lease() or self.leases.read(self.leases.run) or {}
         holder = _holder(lease)
         if holder not in ("", self._job):
             self._release()
@@ -272,18 +274,23 @@ class Claim:
                 return wait.detail if wait else "renewing the leases took too long"
         for written in self._unshared:
             self.leases.memory.use(written)
+        self._used = lease if holder else {}
         return ""
 
     def job_annotations(self) -> dict[str, str]:
         """Return the annotations of the new Job that save `Leases.release` a request. Call this after `use`."""
-        lease = self._lease_of_check()
+        lease = self._used
         return (
             {storage_keys.RUN_LEASE_VERSION: f"{uid_of(lease)}/{resource_version_of(lease)}"} if lease else {}
         )
 
-    def _lease_of_check(self) -> Object | None:
-        """Return the run lease as this claim wrote it for a check. No other Job can take it while it is `FRESH`."""
-        return self._unshared[0] if self._unshared and self._op in BACKGROUND else None
+    def _written_lease(self) -> Object | None:
+        """Return the run lease as this claim wrote it for a check or for the destroy of a machine or pool.
+
+        No other Job can take the lease while it is `FRESH`, so these frequent Jobs do not read it again.
+        """
+        is_frequent = self._op in BACKGROUND or (self._op == "destroy" and self._checks_write_lease)
+        return self._unshared[0] if self._unshared and is_frequent else None
 
     def withdraw(self) -> None:
         """Release the leases, provided that the API server confirms that the Job does not exist."""

@@ -22,6 +22,7 @@ from captf_runtime.objects import (
     SECRET,
     Object,
     OwnerReference,
+    labels_of,
     name_of,
     namespace_of,
     owner_references,
@@ -58,7 +59,8 @@ def create_per_run(
     if verification is not None:
         secret["data"][REQUEST_FILE] = base64.b64encode(msgspec.json.encode(verification)).decode()
     with suppress(AlreadyExists):
-        client.create(SECRET, secret, namespace)
+        # The response is cached for the reconcile that records the Job. After a destroy, the data is not read.
+        client.create(SECRET, secret, namespace, metadata_only=labels_of(job).get(labels.OP) == "destroy")
         return
     with suppress(NotFound):
         existing = client.get(SECRET, name, namespace, metadata_only=True)

@@ -8,7 +8,7 @@ the drain label from finished pods.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
 from itertools import chain
 from typing import Final
@@ -20,6 +20,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_POOL,
     WORKLOAD_KINDS,
 )
+from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import DEFAULT_SERVICE_ACCOUNT_NAME
 from captf_controllers.identity.copies import delete_unused_copies
 from captf_controllers.jobs.drain_label import finished_pods_with_drain_label, remove_drain_label
@@ -28,7 +29,7 @@ from captf_controllers.ledger.access import JobEnvironment
 from captf_controllers.ledger.per_run import delete_orphaned_per_run
 from captf_controllers.ledger.storage import inputs_in_secret
 from captf_controllers.rbac.runner_access import BINDING, accounts_of_runs, subjects_after
-from captf_runtime.client import ApiError, Conflict, NotFound
+from captf_runtime.client import ApiError, Conflict, NotFound, Reader
 from captf_runtime.client.deletes import delete_as_read
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import get_logger
@@ -37,6 +38,7 @@ from captf_runtime.objects import (
     ROLE_BINDING,
     SECRET,
     SERVICE_ACCOUNT,
+    Kind,
     Object,
     labels_of,
     name_of,
@@ -146,6 +148,30 @@ def sweep_namespace(client: Verbs, namespace: str, *, check_copies: bool = False
     if errors:
         raise ExceptionGroup(f"sweep of namespace {namespace}", errors)
     return deleted
+
+
+def may_need_sweep(reader: Reader, deleted: Owner, cached: Callable[[Kind], Iterator[Object]]) -> bool:
+    """Return False if other objects use every ServiceAccount that is bound in a deleted object's namespace.
+
+    A stale cache only delays the sweep: it also runs when the cache shows the last deletion, and periodically.
+
+    Args:
+        cached: yields the namespace's objects of a kind. Usually the TerraformClusters or the first machine suffice.
+    """
+    namespace = deleted.namespace
+    try:
+        subjects = reader.get(ROLE_BINDING, BINDING, namespace).get("subjects") or []
+    except NotFound:
+        return True
+    clusters = [one for one in cached(TERRAFORM_CLUSTER) if uid_of(one) != deleted.uid]
+    used = accounts_in_use(clusters, (), ())
+    members = chain(cached(TERRAFORM_MACHINE), cached(TERRAFORM_MACHINE_POOL))
+    while not used or len(subjects_after(subjects, namespace, "", used.__contains__)) < len(subjects):
+        if (member := next(members, None)) is None:
+            return True
+        if uid_of(member) != deleted.uid:
+            used |= accounts_in_use(clusters, [member], ())
+    return False
 
 
 def accounts_in_use(

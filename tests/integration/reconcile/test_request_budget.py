@@ -45,6 +45,52 @@ def test_lifecycle_stays_within_the_request_budget(case: Case) -> None:
     assert len(case.harness.events.events) <= 8
 
 
+DESTROY_START = [
+    *["get customresourcedefinitions"] * 3,  # An uninstall must not destroy anything.
+    "get machines",  # A deletion by the garbage collector after a restore must not destroy anything.
+    "get leases",  # The cache may not show a running Job.
+    "get namespaces",  # It must still be allowed, and not terminating.
+    *["get secrets"] * 2,  # The destroy runs with the applied values.
+    "get leases",  # The state lock may be foreign or stale.
+    "list secrets",  # The state must be readable.
+    "get terraformclusteridentities",  # The namespace must still be allowed.
+    "get secrets",  # The current key.
+    "create leases",
+    "get leases",  # The cluster's apply or destroy must not overlap with this Job.
+    "get terraformmachines",  # A pause or Retain takes priority.
+    "get clusters",  # A move may have paused the Cluster.
+    "get terraformclusters",  # An inherited Retain takes priority.
+    "create jobs",
+    "create secrets",
+    "patch terraformmachines/status",
+]
+DESTROY_END = [
+    "list pods",
+    "delete secrets",
+    "delete leases",
+    "list secrets",  # The destroy must have emptied the state.
+    *["delete secrets", "patch secrets"] * 3,  # The state and both inputs have a finalizer.
+    "delete leases",  # The state lock.
+    "list secrets",  # The backups.
+    "patch secrets",
+    "patch secrets",  # The mirror's owners.
+    "patch terraformmachines",
+]
+
+
+def test_deletion_of_a_machine_makes_thirty_five_requests(machine_case: Case) -> None:
+    """With the webhook's read of the Machine and four events, the total is 40."""
+    case = machine_case
+    case.provision()
+    case.harness.create(LEASE, {"metadata": {"name": names.state_lock_lease(case.suffix)}}, TEAM)
+    case.settle()
+    case.delete(keep=False)
+    assert Counter(requests_until_settled(case)) == Counter(DESTROY_START)
+    case.end()
+    assert Counter(requests_until_settled(case)) == Counter(DESTROY_END)
+    assert case.harness.find(case.kind, case.name) is None
+
+
 CHECK_START = [
     "get secrets",  # The durable inputs,
     "get secrets",  # and the applied inputs: the check runs with the applied values.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
 import pytest
@@ -22,11 +23,13 @@ from captf_controllers.identity.credentials import (
     prepare_credentials,
 )
 from captf_controllers.identity.mirror import MirrorResult, source_hash
+from captf_controllers.identity.mirror_owners import owner_queue
 from captf_controllers.identity.reference import effective_reference
 from captf_controllers.status.events import Events
 from captf_runtime.client import Forbidden, InternalError
 from captf_runtime.objects import NAMESPACE, POD, ROLE_BINDING, SECRET, SERVICE_ACCOUNT
 from captf_runtime.testing.clock import VirtualClock
+from captf_runtime.testing.waiting import eventually
 
 OWNER = Owner("TerraformMachine", "team-a", "web", "uid-web")
 MIRROR = "captf-creds-aws"
@@ -428,6 +431,45 @@ def _advancing(api):
 
     api.clock = Clock()
     return api
+
+
+class TestMirrorOwners:
+    def owners(self, api):
+        return [one["name"] for one in api.find(SECRET, MIRROR, "team-a")["metadata"]["ownerReferences"]]
+
+    def machine(self, name):
+        return Owner("TerraformMachine", "team-a", name, f"uid-{name}")
+
+    def test_one_write_has_the_changes_of_all_waiting_threads(self, ready_api):
+        prepare(ready_api)
+        prepare(ready_api, owner=self.machine("old"))
+        ready_api.requests.clear()
+        queue = owner_queue("team-a", "aws")
+        with ThreadPoolExecutor(3) as threads, queue.turn(OWNER.uid, OWNER.reference()):
+            joined = [threads.submit(prepare, ready_api, owner=self.machine(name)) for name in "ab"]
+            left = threads.submit(leave_mirror, ready_api, "team-a", "uid-old", "aws", Events(None, {}))
+            eventually(lambda: len(queue.changes()) == 4)
+        assert all(one.result().ready for one in joined)
+        assert left.result() is not MirrorResult.CONFLICT
+        assert sorted(self.owners(ready_api)) == ["a", "b", "web"]
+        assert ready_api.writes == [("patch", "secrets", MIRROR)]
+
+    def test_full_mirror_is_reported_to_a_new_object_and_still_serves_its_owners(self, ready_api):
+        prepare(ready_api)
+        mirror = ready_api.find(SECRET, MIRROR, "team-a")
+        mirror["metadata"]["ownerReferences"] += [
+            self.machine(f"{number:020}").reference().to_dict() for number in range(11_198)
+        ]
+        ready_api.put(SECRET, mirror)
+        new = self.machine("n" * 20)
+        refused = prepare(ready_api, owner=new)
+        assert (conditions_of(refused)[1], refused.error) == (("False", "MirrorFailed"), None)
+        assert "each of the 11199 objects" in refused.first_not_true.message
+        assert prepare(ready_api).ready
+        assert prepare(ready_api, owner=Owner("TerraformMachine", "team-a", "web", "uid-restored")).ready
+
+        leave_mirror(ready_api, "team-a", f"uid-{0:020}", "aws", Events(None, {}))
+        assert prepare(ready_api, owner=new).ready
 
 
 class TestReleasingMirrors:

@@ -10,7 +10,7 @@ from shlex import quote
 from captf_controllers.api.annotations import (
     USE_CURRENT,
 )
-from captf_controllers.cache.revalidation import WriteNeededError
+from captf_controllers.cache.revalidation import CachedClient, RevalidatingClient, WriteNeededError
 from captf_controllers.identity.copies import keep_copies
 from captf_controllers.identity.credentials import Credentials, CredentialsRequest, prepare_credentials
 from captf_controllers.identity.pod_references import Reference, references_of
@@ -59,7 +59,7 @@ def ensure_credentials(scope: Scope) -> Credentials:
 
 
 def prepare_access(
-    client: Verbs,
+    client: RevalidatingClient | CachedClient,
     env: Environment,
     evidence: Evidence,
     access: Access,
@@ -83,6 +83,7 @@ def prepare_access(
             mirrors=job_inputs.other_mirrors(env.cache, evidence.namespace, access.identity),
         ),
         Events(env.recorder, evidence.obj),
+        cache=client.cached,
         clock=env.clock,
     )
     failed = prepared.first_not_true
