@@ -82,8 +82,7 @@ def copy_machine(
             users[owner.namespace].append(owner.reference().to_dict())
     for namespace, references in users.items():
         mirror = client.get(SECRET, names.credential_mirror(manifests.IDENTITY), namespace)
-        mirror["metadata"]["ownerReferences"] += references
-        client.update(SECRET, mirror)
+        client.set_owner_references(SECRET, mirror, [*mirror["metadata"]["ownerReferences"], *references])
 
 
 def _objects_of(client: Client, machine: ObjectKey) -> Iterator[tuple[Kind, Object]]:

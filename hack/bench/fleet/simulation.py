@@ -5,30 +5,40 @@ from __future__ import annotations
 import json
 import re
 import time
+from base64 import b64decode
 from collections import Counter, deque
 from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime
-from itertools import product
+from itertools import count, product
 
 from tenacity import retry, retry_if_exception_type, stop_after_attempt, wait_fixed
 from tests.support import state_secrets
 from tests.support.environment import DIGEST, OUTPUTS
+from tests.support.pool_machines import pool_outputs
 
 from captf_controllers.api import labels, names, reasons
-from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
+from captf_controllers.api.kinds import (
+    CLUSTER,
+    MACHINE,
+    TERRAFORM_CLUSTER,
+    TERRAFORM_MACHINE,
+    TERRAFORM_MACHINE_POOL,
+)
 from captf_controllers.localenv import manifests
 from captf_runtime import Client, Context, Controller, Object, Request, Result
 from captf_runtime.cache import Added, Deleted, Event
 from captf_runtime.client import AlreadyExists, ApiError, NotFound
 from captf_runtime.objects import JOB, LEASE, NAMESPACE, POD, SECRET, Kind, ObjectKey, format_time, labels_of
 from captf_runtime.testing.running_manager import RunningManager
+from captf_runtime.testing.waiting import eventually
 from hack.bench.fleet.meter import Meter
 
 #: The status updates of a Job whose pod starts, runs and exits, each with the seconds until the next one.
 PROGRESS = (({"active": 1, "ready": 0}, 3), ({"ready": 1}, 10), ({"ready": 0}, 1), ({"active": 0}, 0.1))
 _DESTROYED_STATE = state_secrets.payload(state_secrets.document(serial=2, resources=0))
+_SERIALS = count(1)
 
 with_retries = retry(
     retry=retry_if_exception_type(ApiError), stop=stop_after_attempt(10), wait=wait_fixed(2), reraise=True
@@ -49,15 +59,27 @@ def applied_state(kind: str, name: str) -> bytes:
     return state_secrets.payload(state_secrets.document(outputs=OUTPUTS[kind] | own, resources=5))
 
 
+def _applied_pool_state(client: Client, job: Object) -> bytes:
+    """Return the compressed state after an apply that has created exactly the members in its inputs."""
+    name, namespace = names.per_run_secret(job["metadata"]["name"]), job["metadata"]["namespace"]
+    secret = eventually(lambda: client.get(SECRET, name, namespace))  # The manager creates it after the Job.
+    members = json.loads(b64decode(secret["data"]["terraform.tfvars.json"]))["captf_members"]
+    return state_secrets.payload(state_secrets.document(serial=next(_SERIALS), outputs=pool_outputs(members)))
+
+
 def end_job(client: Client, job: Object) -> None:
     """Simulate a successful Job: write the objects that the Job controller, the kubelet and Terraform would write."""
     metadata, template = job["metadata"], job["spec"]["template"]
     namespace, name, owner = metadata["namespace"], metadata["name"], metadata["ownerReferences"][0]
     op, now = labels_of(job)[labels.OP], format_time(datetime.now(UTC))
     suffix, applied = names.state_suffix(namespace, owner["kind"], owner["name"]), op == "apply"
+    is_pool = owner["kind"] == TERRAFORM_MACHINE_POOL.kind
+    payload = _DESTROYED_STATE
+    if applied:
+        payload = _applied_pool_state(client, job) if is_pool else applied_state(owner["kind"], owner["name"])
     state = state_secrets.secret(
         names.state_secret(suffix),
-        applied_state(owner["kind"], owner["name"]) if applied else _DESTROYED_STATE,
+        payload,
         suffix=suffix,
         namespace=namespace,
         labels=names.state_labels(owner["kind"], owner["name"], labels_of(job)[labels.CLUSTER_NAME]),
@@ -66,7 +88,7 @@ def end_job(client: Client, job: Object) -> None:
         lock = {"name": names.state_lock_lease(suffix), "namespace": namespace, "labels": labels_of(state)}
         create(client, LEASE, {"metadata": lock})
         create(client, SECRET, state)
-    elif op == "destroy":
+    if op == "destroy" or (applied and is_pool):
         client.patch(SECRET, names.state_secret(suffix), {"data": state["data"]}, namespace)
 
     image = template["spec"]["containers"][0]["image"]

@@ -1,0 +1,106 @@
+"""Measures what CAPTF uses per machine in each kind of deletion, in a small and in a large cluster. Linux only.
+
+The API server, the garbage collector and the manager with its webhooks are real. Cluster API and the Jobs are
+simulated. Bytes count in both directions, and include headers and watches.
+
+Use etcd 3.5.13 or newer. With an older etcd, the API server reads a whole namespace for each list, so the large
+cluster takes hours. Only the CPU times need an idle machine.
+
+The exit status is 1 if a limit is exceeded.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+
+import click
+
+from hack.bench.deletion.environment import Cost, Environment
+from hack.bench.deletion.workflows import ONE_MACHINE, ROLLOUT, SCENARIOS
+from hack.bench.fleet.control_plane import SERVER_ENVIRONMENT
+from hack.bench.measurement import BenchmarkError
+from hack.bench.server import etcd_version
+
+#: How much more a machine may cost in the large cluster.
+MAX_GROWTH = 1.25
+MAX_REQUESTS = 40
+MAX_KB = 300
+#: The size of one owner in the watch event of a credential mirror, which lists them all.
+KB_PER_MIRROR_OWNER = 0.15
+
+
+@click.command(help=__doc__, context_settings={"show_default": True})
+@click.option(
+    "--sizes", type=click.IntRange(10), nargs=2, default=(100, 1000), help="The machines of the two clusters."
+)
+@click.option("--only", type=click.Choice(list(SCENARIOS)), multiple=True, help="Run only this scenario.")
+@click.option("--verbose", is_flag=True, help="Print the requests and bytes of each resource.")
+def main(*, sizes: tuple[int, int], only: Sequence[str], verbose: bool) -> None:
+    if not Path("/proc/self/stat").exists():
+        raise click.ClickException(
+            "The deletion benchmark needs Linux, because it reads the CPU time from /proc."
+        )
+    os.environ.update(SERVER_ENVIRONMENT)
+    click.echo(f"etcd {'.'.join(map(str, etcd_version()))}, {os.cpu_count()} cores")
+    results: defaultdict[str, list[Cost]] = defaultdict(list)
+    for size in sizes:
+        for scenario in only or SCENARIOS:
+            for workflow, cost in _run(scenario, size):
+                results[workflow].append(cost)
+                _print_progress(workflow, size, cost, verbose=verbose)
+    _print_table(results, sizes)
+    missed = [
+        text for workflow, costs in results.items() for text in missed_limits(workflow, *costs, sizes[1])
+    ]
+    for text in missed:
+        click.echo(f"MISSED: {text}")
+    click.echo(f"Load average of the last 5 minutes: {os.getloadavg()[1]:.1f}")
+    sys.exit(bool(missed))
+
+
+def _run(scenario: str, size: int) -> Iterator[tuple[str, Cost]]:
+    try:
+        with ExitStack() as stack:
+            yield from SCENARIOS[scenario](Environment(stack), size)
+    except BenchmarkError as error:
+        raise click.ClickException(f"{scenario} with {size} machines: {error}") from error
+
+
+def missed_limits(workflow: str, small: Cost, large: Cost, large_size: int) -> Iterator[str]:
+    """Yield a sentence for each limit that a workflow exceeds."""
+    limits = {unit: MAX_GROWTH * value for unit, value in small.per_machine().items()}
+    if workflow == ONE_MACHINE:
+        limits = {"requests": MAX_REQUESTS, "kB": MAX_KB + KB_PER_MIRROR_OWNER * large_size}
+    elif workflow == ROLLOUT:
+        # Each member needs two applies, whose inputs and state list the whole pool.
+        limits = {"requests": limits["requests"]}
+    for unit, limit in limits.items():
+        if (value := large.per_machine()[unit]) > limit:
+            yield f"{workflow}: {value:,.1f} {unit} per machine, limit: {limit:,.1f}"
+
+
+def _print_progress(workflow: str, size: int, cost: Cost, *, verbose: bool) -> None:
+    values = ", ".join(f"{value:,.1f} {unit}" for unit, value in cost.per_machine().items())
+    click.echo(f"{time.strftime('%H:%M:%S')} {workflow}, {size:,} machines: {values}", err=True)
+    for what, count in cost.bytes.most_common() if verbose else ():
+        requests = cost.requests[what] / cost.machines
+        click.echo(f"{requests:10.1f} requests {count / 1000 / cost.machines:8.1f} kB  {what}", err=True)
+
+
+def _print_table(results: dict[str, list[Cost]], sizes: tuple[int, int]) -> None:
+    click.echo(f"\n| Per machine, with {sizes[0]:,} / {sizes[1]:,} machines | Requests | kB | CPU (ms) |")
+    click.echo("| --- | ---: | ---: | ---: |")
+    for workflow, costs in results.items():
+        pairs = zip(*(cost.per_machine().values() for cost in costs), strict=True)
+        cells = " | ".join(f"{small:,.0f} / {large:,.0f}" for small, large in pairs)
+        click.echo(f"| {workflow} | {cells} |")
+
+
+if __name__ == "__main__":
+    main()

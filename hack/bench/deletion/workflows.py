@@ -1,0 +1,147 @@
+"""The measured workflows. Each scenario builds one cluster of the given size, and yields the cost of its workflows."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from functools import partial
+
+from captf_controllers.api.kinds import (
+    CLUSTER,
+    MACHINE,
+    MACHINE_POOL,
+    TERRAFORM_CLUSTER,
+    TERRAFORM_MACHINE,
+    TERRAFORM_MACHINE_POOL,
+)
+from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL_MACHINE as MEMBER
+from captf_controllers.localenv import manifests
+from captf_runtime import Object
+from captf_runtime.objects import JOB, NAMESPACE, SECRET, Kind, ObjectKey
+from hack.bench.deletion.environment import Cost, Environment
+from hack.bench.fleet.simulation import create
+
+ONE_MACHINE = "Delete one machine"
+ROLLOUT = "Roll a pool out"
+#: The number of machines that are measured in the workflows that handle one machine at a time.
+SAMPLE = 5
+_POOL = "workers"
+
+Results = Iterator[tuple[str, Cost]]
+
+
+def cluster(env: Environment, size: int) -> Results:
+    """Delete a few machines one by one, and then the Cluster with all others."""
+    namespace = "cluster"
+    first, *machines = env.add_cluster(namespace, 1 + SAMPLE + size)
+    _delete_machines(env, namespace, [first])  # The first Job of a new manager needs a few more requests.
+    env.settle()
+    with env.measure_manager(SAMPLE) as cost:
+        for machine in machines[:SAMPLE]:
+            _delete_machines(env, namespace, [machine])
+    yield ONE_MACHINE, cost
+
+    with env.measure_manager(size) as cost:
+        _patch_cluster(env, namespace, finalizers=["cluster.x-k8s.io/cluster"])
+        _delete(env, CLUSTER, ObjectKey(namespace, manifests.CLUSTER_NAME))
+        _delete_machines(env, namespace, machines[SAMPLE:])
+        _delete(env, TERRAFORM_CLUSTER, ObjectKey(namespace, manifests.CLUSTER_NAME))
+        env.wait("objects of the cluster", lambda: env.count(namespace, TERRAFORM_CLUSTER, JOB))
+        _patch_cluster(env, namespace, finalizers=None)
+    yield "Delete a cluster", cost
+
+
+def rescue(env: Environment, size: int) -> Results:
+    """Delete the namespace of a cluster, and destroy its machines from another namespace."""
+    source = "terminating"
+    target = "rescued"
+    env.add_cluster(source, size)
+    with env.measure_manager(size) as cost:
+        _delete(env, NAMESPACE, ObjectKey("", source))
+        env.wait("objects that are not terminating", lambda: _not_terminating(env, source))
+    yield "Delete a namespace", cost
+
+    create(env.client, NAMESPACE, manifests.namespace(target))
+    with env.measure_manager(size) as cost:
+        command = env.measure_command(size, "rescue", source, "--to", target, "--yes")
+        env.wait("rescued objects", lambda: env.count(target, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, JOB))
+    yield "`captf rescue`", command
+    yield "Destroy after a rescue", cost
+
+
+def pool(env: Environment, size: int) -> Results:
+    """Replace the first members of a pool with a new version, and then scale the pool to 0."""
+    namespace = "pool"
+    env.fleet.provision_clusters([namespace])
+    create(
+        env.client, SECRET, manifests.secret(f"{_POOL}-bootstrap", namespace, {"value": "#cloud-config\n"})
+    )
+    owner = create(
+        env.client, MACHINE_POOL, manifests.machine_pool(_POOL, replicas=size, namespace=namespace)
+    )
+    desired = manifests.terraform_machine_pool(owner, namespace, machinePoolMachines=True)
+    create(env.client, TERRAFORM_MACHINE_POOL, desired)
+    env.wait("members without a Node", lambda: size - _with_node(env, namespace), pause=1)
+    env.settle()
+
+    change = partial(_patch_spec, env, namespace)
+    old = _member_names(env, namespace)
+    with env.measure_manager(SAMPLE) as cost:
+        change(MACHINE_POOL, template={"spec": {"version": "v1.34.3"}})
+        env.wait("members to remove", lambda: SAMPLE - len(old - _active_members(env, namespace)), pause=0.05)
+        change(TERRAFORM_MACHINE_POOL, rolloutStrategy="OnDelete")
+        env.wait("surplus members", lambda: env.count(namespace, MEMBER) - size)
+    cost.machines = len(old - _member_names(env, namespace))
+    yield ROLLOUT, cost
+
+    with env.measure_manager(size) as cost:
+        change(MACHINE_POOL, replicas=0)
+        env.wait(
+            "members and Machines",
+            lambda: len(_active_members(env, namespace)) + env.count(namespace, MEMBER, MACHINE),
+        )
+    yield "Scale a pool in", cost
+
+
+SCENARIOS: dict[str, Callable[[Environment, int], Results]] = {
+    "cluster": cluster,
+    "rescue": rescue,
+    "pool": pool,
+}
+
+
+def _delete(env: Environment, kind: Kind, key: ObjectKey) -> None:
+    env.client.delete(kind, key.name, key.namespace, propagation_policy="Background")
+
+
+def _delete_machines(env: Environment, namespace: str, machines: Sequence[ObjectKey]) -> None:
+    """Delete Machines all at once, and wait until the garbage collector has deleted their Jobs too."""
+    # Each machine has the Job of its apply.
+    remaining = env.count(namespace, MACHINE, JOB) - 2 * len(machines)
+    list(env.fleet.pool.map(partial(_delete, env, MACHINE), machines))
+    env.wait("Machines and Jobs", lambda: env.count(namespace, MACHINE, JOB) - remaining)
+
+
+def _patch_cluster(env: Environment, namespace: str, **metadata: object) -> None:
+    env.client.patch(CLUSTER, manifests.CLUSTER_NAME, {"metadata": metadata}, namespace)
+
+
+def _patch_spec(env: Environment, namespace: str, kind: Kind, **spec: object) -> Object:
+    return env.client.patch(kind, _POOL, {"spec": spec}, namespace)
+
+
+def _not_terminating(env: Environment, namespace: str) -> int:
+    kinds = (TERRAFORM_CLUSTER, TERRAFORM_MACHINE, MACHINE, JOB)
+    return sum(not one.is_deleting for kind in kinds for one in env.cache.headers(kind, namespace))
+
+
+def _member_names(env: Environment, namespace: str) -> set[str]:
+    return {one.name for one in env.cache.headers(MEMBER, namespace)}
+
+
+def _active_members(env: Environment, namespace: str) -> set[str]:
+    """Return the members whose Machine is not terminating."""
+    return {one.name for one in env.cache.headers(MACHINE, namespace) if not one.is_deleting}
+
+
+def _with_node(env: Environment, namespace: str) -> int:
+    return sum("nodeRef" in one.get("status", {}) for one in env.cache.list(MACHINE, namespace))
