@@ -1,4 +1,4 @@
-"""An isolated module has no token and reaches no other state, in a namespace with a LimitRange and a tight quota."""
+"""By default, a module has no token and reaches no other state, in a namespace with a LimitRange and a tight quota."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def test_isolated_module_reaches_only_its_own_state(
 ) -> None:
     items = [obj for obj in manifests(images, ()) if name_of(obj) != "worker"]
     (spec,) = (obj["spec"] for obj in items if obj["kind"] == "TerraformCluster")
-    spec |= {"jobs": {"automountServiceAccountToken": False}, "variables": {"sleep_seconds": 30}}
+    spec |= {"variables": {"sleep_seconds": 30}}
     # The quota has room for exactly one Job with the default resources.
     quota = {"hard": {"requests.cpu": "250m", "requests.memory": "512Mi", "limits.memory": "2Gi"}}
     limits = {"limits": [{"type": "Container", "min": {"cpu": "50m"}}]}

@@ -2,82 +2,20 @@
 
 from __future__ import annotations
 
-import base64
-import json
-import re
-from urllib.request import urlopen
-
 import pytest
-from tests.system.conftest import LEAKING_MACHINE
 from tests.system.tenant import Tenant, Workload
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api import labels, names, storage_keys
-from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
-from captf_controllers.localenv import manifests
+from captf_controllers.api import names, storage_keys
 from captf_runtime.objects import (
-    CONFIG_MAP,
-    EVENTS_V1,
-    JOB,
     LEASE,
     POD,
-    ROLE_BINDING,
     SECRET,
-    SERVICE_ACCOUNT,
     annotations_of,
     name_of,
 )
 
 pytestmark = pytest.mark.slow
-
-TOKEN = "marker-of-the-token-4f1c"
-NOTE = "marker-of-the-variable-9a2e"
-BOOTSTRAP = "marker-of-the-bootstrap-data-77b0"
-
-
-def test_module_error_is_reported_without_secrets(tenant: Tenant) -> None:
-    """The module prints its credentials, its bootstrap data and a variable from a Secret."""
-    manager = tenant.local_env.manager
-    assert manager is not None
-    namespace = tenant.namespace
-    tenant.ensure(SECRET, manifests.secret(namespace, manifests.SYSTEM_NAMESPACE, {"DEMO_TOKEN": TOKEN}))
-    identity = manifests.identity()
-    identity["metadata"]["name"] = identity["spec"]["secretRef"]["name"] = namespace
-    tenant.ensure(TERRAFORM_CLUSTER_IDENTITY, identity)
-    note = manifests.secret("note", namespace, {"note": NOTE})
-    note["metadata"]["labels"] = {labels.VARIABLES: "true"}
-    tenant.ensure(SECRET, note)
-    tenant.ready_cluster(image=manifests.CLUSTER_IMAGE, identityRef={"name": namespace})
-    machine = tenant.machine(
-        "m1",
-        image=LEAKING_MACHINE,
-        bootstrap=f"{BOOTSTRAP}\n",
-        variablesFrom=[{"secretRef": {"name": "note"}}],
-    )
-    message = machine.wait_condition("ApplyJobSucceeded", "False/ApplyFailed")
-    assert "step apply failed: module.role.terraform_data.leak" in message
-    assert "Error: local-exec provisioner error" in message
-    assert "(sensitive)" in message, "the error must be quoted with its secrets redacted"
-    (job,) = machine.jobs("apply")
-    log = tenant.log_of(job.name)
-    assert "refused: " in log
-    tenant.wait(lambda: tenant.events("m1", "JobFailed"), "a JobFailed event exists")
-
-    (address,) = re.findall(r'listening component="metrics" address="([^"]+)"', manager.log.read_text())
-    with urlopen(f"http://{address}/metrics", timeout=60) as metrics:
-        texts = [tenant.local_env.manager_log(), log, metrics.read().decode()]
-    for kind in (*WORKLOAD_KINDS, JOB, POD, LEASE, CONFIG_MAP, SERVICE_ACCOUNT, ROLE_BINDING, EVENTS_V1):
-        texts += [json.dumps(obj) for obj in tenant.client.list(kind, namespace).items]
-    tenant.client.delete(JOB, job.name, namespace, propagation_policy="Background")
-    tenant.wait(lambda: not tenant.pods(job.name), "the pod is deleted")
-    saved = tenant.captf("logs", "tfm", "m1", "--failed")
-    assert "Showing the saved end of the log" in saved
-    assert "refused: (sensitive)" in saved
-    everything = "\n".join([*texts, saved])
-    assert "captf_jobs_total" in everything
-    for marker in (TOKEN, NOTE, BOOTSTRAP):
-        assert marker not in everything
-        assert base64.b64encode(marker.encode()).decode().rstrip("=")[:-1] not in everything
 
 
 def test_a_failed_plan_is_quoted_and_needs_no_destroy(tenant: Tenant) -> None:

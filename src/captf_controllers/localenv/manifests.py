@@ -80,8 +80,7 @@ def machine_pool(
 
 
 def terraform_cluster(owner: Object, namespace: str = DEFAULT_NAMESPACE, **spec: object) -> Object:
-    isolated = {"automountServiceAccountToken": False}
-    spec = {"source": {"image": CLUSTER_IMAGE}, "identityRef": {"name": IDENTITY}, "jobs": isolated, **spec}
+    spec = {"source": {"image": CLUSTER_IMAGE}, "identityRef": {"name": IDENTITY}, **spec}
     return _owned(TERRAFORM_CLUSTER, owner, namespace, spec)
 
 

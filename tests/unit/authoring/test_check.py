@@ -190,6 +190,13 @@ def test_rule_reports_its_line_and_severity(
     assert "hunter2" not in str(check(tmp_path))
 
 
+def test_sensitive_exports_are_no_finding(tmp_path: Path) -> None:
+    cluster = (EXAMPLES / "cluster" / "main.tf").read_text()
+    exports = 'output exports {\nvalue = { password = "x" }\nsensitive = true\n}'
+    found = findings(tmp_path, {"main.tf": cluster, "a_override.tf": exports}, "--role cluster")
+    assert [finding for finding in found if "output-sensitive" in finding] == []
+
+
 @pytest.mark.parametrize("name", ["bootstrap_data", "captf_tags"])
 def test_essential_input_that_is_never_used_is_reported(tmp_path: Path, name: str) -> None:
     main = MACHINE.replace(f"var.{name}", '""')

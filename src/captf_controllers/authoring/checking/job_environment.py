@@ -76,8 +76,9 @@ def _management_cluster_access(scopes: Sequence[Scope]) -> Iterator[Finding]:
         )
         if first := next(users, None):
             message = (
-                f"The provider {provider.name} has neither host nor config_path, so it acts on the management "
-                "cluster, or fails if the module is isolated. Configure it with the cluster that it should manage."
+                f"The provider {provider.name} has neither host nor config_path, so it fails, or acts on the "
+                "management cluster if spec.jobs.automountServiceAccountToken is true. "
+                "Configure it with the cluster that it should manage."
             )
             yield Finding([*blocks, first][0].place, Rule.LOCAL_ACCESS, message, "note")
 
