@@ -44,6 +44,12 @@ def test_the_root_declares_calls_and_returns_the_contract(role: Any) -> None:
     assert list(json.loads(files.tfvars)) == list(CONTRACT_INPUTS[role])
 
 
+def test_earlier_secrets_never_make_the_files_too_large() -> None:
+    hints = {"exports": True, "earlier": ["x" * 600_000]}
+    files = render("machine", MACHINE, {"note": "y" * 600_000}, ["note"], redaction_hints=hints)
+    assert json.loads(files.main)["variable"]["captf_redaction"]["default"] == {"exports": True}
+
+
 def test_contract_inputs_are_declared_with_type_default_and_sensitivity() -> None:
     variables = json.loads(render("machine", MACHINE).main)["variable"]
     assert variables["bootstrap_data"] == {"type": "string", "sensitive": True}
