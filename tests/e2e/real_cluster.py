@@ -14,7 +14,6 @@ import pytest
 import yaml
 from hack import release
 from tests.e2e.cluster import Cluster, is_true, run, status
-from tests.support.first_miss import backdated_first_miss
 from tests.support.paths import REPOSITORY
 
 from captf_runtime.objects import Object, name_of
@@ -27,7 +26,7 @@ ON_KIND = bool(os.environ.get("QUICKSTART_ON_KIND"))
 NEW_VERSION = os.environ.get("NODE_VERSION") or "v1.34.3"
 OLD_VERSION = os.environ.get("OLD_NODE_VERSION") or NEW_VERSION
 needs_two_versions = pytest.mark.skipif(OLD_VERSION == NEW_VERSION, reason="OLD_NODE_VERSION is not set")
-#: The template's default is five minutes. With one minute, the Node's check replaces a dead machine before CAPTF does.
+#: The template's default is five minutes.
 TEMPLATE_VARIABLES = {"NODE_UNREACHABLE_TIMEOUT_SECONDS": "60"}
 OUTPUT = REPOSITORY / "dist" / "quickstart"
 
@@ -136,15 +135,6 @@ class RealCluster:
             return True
 
         self.management.until(f"{count} Machines with the label {label} have Ready Nodes {version}", running)
-
-    def hasten_second_check(self, machine: Object) -> None:
-        """Wait until a check has missed a Machine's instance, and let the second one follow within a minute."""
-        name = machine["spec"]["infrastructureRef"]["name"]
-        change = self.management.until(
-            "a check misses the instance",
-            lambda: backdated_first_miss(self.management.get("terraformmachine", self.namespace, name) or {}),
-        )
-        self.patch(f"terraformmachine/{name}", change)
 
     def containers(self) -> set[str]:
         """Return the names of the cluster's containers, including stopped ones."""

@@ -172,8 +172,7 @@ def test_vm_that_is_removed_by_hand_is_replaced(vms: RealCluster, host: Host, re
     (removed,) = vms.machines(WORKERS)
     report("virsh destroy, and virsh undefine")
     host.remove_domain(f"{NAME}_{removed}")
-    vms.hasten_second_check(vms.machines()[removed])
-    vms.management.until("the Machine is deleted", lambda: removed not in vms.machines())
+    vms.management.until("the Machine is deleted", lambda: removed not in vms.machines(), timeout=900)
     report("the Machine is deleted")
     assert until_worker_runs(vms, host, report) != removed
 

@@ -66,6 +66,49 @@ def test_rolling_upgrade_replaces_every_node(real: RealCluster, pod_image: str, 
     )
 
 
+def test_stopped_worker_is_replaced_unless_it_has_a_data_disk(real: RealCluster, report: Report) -> None:
+    default_group, storage_group = f"{WORKERS}={real.name}-workers", f"{WORKERS}={real.name}-storage"
+    (default,) = real.nodes(default_group)
+    report("a second group of workers, with a data disk and the same health check")
+    group = json.dumps({"apiVersion": "v1", "kind": "List", "items": storage_workers(real)})
+    real.management.apply(group)
+    real.until_running(storage_group, 1)
+    ((name, machine),) = real.machines(storage_group).items()
+    storage = node_of(machine)
+    real.management.until(
+        "the Machine is exempt from health checks",
+        lambda: "cluster.x-k8s.io/skip-remediation" in annotations_of(real.machines()[name]),
+    )
+    docker("exec", storage, "sh", "-c", "echo precious > /mnt/data0/file")
+
+    # This Node goes silent first, so the other one's replacement shows that its timeout has passed too.
+    report(f"docker kill {storage} {default}")
+    docker("kill", storage, default)
+    real.management.until("the default worker is destroyed", lambda: default not in real.containers())
+    real.until_running(default_group, 1)
+    assert real.machines(storage_group).keys() == {name}
+    assert "deletionTimestamp" not in real.machines()[name]["metadata"]
+    explanation = real.captf("why", "cluster", real.name)
+    report(f"captf why cluster {real.name}\n{explanation}")
+    assert "not replaced automatically" in explanation
+
+    report(f"docker start {storage}")
+    docker("start", storage)
+    real.until_running(storage_group, 1)
+    assert real.machines(storage_group).keys() == {name}
+    assert docker("exec", storage, "cat", "/mnt/data0/file").strip() == "precious"
+
+    report("the second group is deleted")
+    real.kubectl(
+        "delete",
+        f"machinedeployment/{real.name}-storage",
+        f"machinehealthcheck/{real.name}-storage",
+        "--wait=false",
+    )
+    real.management.until("its Machine is deleted", lambda: name not in real.machines())
+    assert real.node_containers() == real.nodes()
+
+
 @pytest.mark.on_request
 def test_workers_and_pool_members_join(real: RealCluster, report: Report) -> None:
     report("a second worker, and a MachinePool with one member")
@@ -170,22 +213,20 @@ def test_dead_containers_are_reported_and_replaced(real: RealCluster, report: Re
     # Any apply of the pool would create a removed member again, so only a stopped one is certain to be replaced.
     docker("kill", member)
 
-    real.hasten_second_check(worker)
     real.management.until(
-        "the TerraformMachine is no longer Ready",
+        "a check has missed the container",
         lambda: (
-            condition(real.management.get("terraformmachine", real.name, infrastructure), "Ready")["status"]
-            == "False"
+            "did not find"
+            in condition(
+                real.management.get("terraformmachine", real.name, infrastructure), "InfrastructureHealthy"
+            ).get("message", "")
         ),
     )
-    real.management.until(
-        "CAPTF asks for the replacement of the Machine",
-        lambda: "cluster.x-k8s.io/remediate-machine" in annotations_of(real.machines()[name_of(worker)]),
-    )
-    confirmed = time.monotonic() - died
+    reported = time.monotonic() - died
+    assert "cluster.x-k8s.io/remediate-machine" not in annotations_of(real.machines()[name_of(worker)])
     explanation = real.captf("why", f"terraformmachine/{infrastructure}")
     report(f"captf why terraformmachine/{infrastructure}\n{explanation}")
-    assert "The instance no longer exists" in explanation
+    assert "the instance is degraded" in explanation.lower()
     assert f"Node {node_of(worker)} of Machine {name_of(worker)} is unhealthy" in explanation
 
     real.kubectl("annotate", f"machine/{name_of(worker)}", "cluster.x-k8s.io/skip-remediation-")
@@ -194,10 +235,11 @@ def test_dead_containers_are_reported_and_replaced(real: RealCluster, report: Re
     )
     real.until_running(WORKERS, 1)
     replaced = time.monotonic() - died
-    report(f"the dead worker was confirmed after {confirmed:.0f} s, and replaced after {replaced:.0f} s")
+    report(f"the dead worker was reported after {reported:.0f} s, and replaced after {replaced:.0f} s")
     real.management.until("the dead Machines are deleted", lambda: not dead & real.nodes())
     real.until_running(POOL_MEMBERS, 1)
     assert real.node_containers() == real.nodes()
+    assert node_of(worker) in real.captf("state", "not-found")
 
 
 @pytest.mark.on_request
@@ -321,6 +363,30 @@ def coredns_version() -> str:
 def belongs_to_pool(obj: Object) -> bool:
     """Return whether an object of a pool flavor belongs to the pool, and not to the cluster or its control plane."""
     return name_of(obj).endswith(("-workers", "-pool"))
+
+
+def storage_workers(real: RealCluster) -> list[Object]:
+    """Return a copy of the workers' group and health check. It has one worker with a data disk."""
+    old, new = f"{real.name}-workers", f"{real.name}-storage"
+    objects = []
+    for kind in (
+        "kubeadmconfigtemplate",
+        "terraformmachinetemplate",
+        "machinedeployment",
+        "machinehealthcheck",
+    ):
+        found = real.management.get(kind, real.namespace, old)
+        assert found is not None
+        spec = json.loads(json.dumps(found["spec"]).replace(old, new))
+        if kind == "terraformmachinetemplate":
+            spec["template"]["spec"].setdefault("variables", {})["data_disks_gib"] = [1]
+        elif kind == "machinedeployment":
+            spec["replicas"] = 1
+        metadata = {"name": new, "namespace": real.namespace}
+        objects.append(
+            {"apiVersion": found["apiVersion"], "kind": found["kind"], "metadata": metadata, "spec": spec}
+        )
+    return objects
 
 
 def broken_machine(real: RealCluster) -> list[Object]:

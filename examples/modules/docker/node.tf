@@ -24,6 +24,12 @@ variable "mounts" {
   description = "Additional paths of the engine's host to mount, such as /dev/mapper on Btrfs and ZFS."
 }
 
+variable "data_disks_gib" {
+  type        = list(number)
+  default     = []
+  description = "One volume for each item, at /mnt/data0, /mnt/data1 and so on. Docker does not limit their size."
+}
+
 variable "bootstrap_timeout_seconds" {
   type        = number
   default     = 600
@@ -138,6 +144,14 @@ resource "docker_container" "node" {
   # containerd cannot create overlay file systems on top of the container's own.
   volumes {
     container_path = "/var"
+  }
+
+  dynamic "volumes" {
+    for_each = var.data_disks_gib
+
+    content {
+      container_path = "/mnt/data${volumes.key}"
+    }
   }
 
   dynamic "volumes" {

@@ -14,22 +14,21 @@ from tests.integration.reconcile.test_unhealthy_nodes import (
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM, Harness
 from tests.unit.webhooks.test_data_disk_warnings import DISKS, STARTUP_ONLY, autoscaled, node_check
-from tests.unit.webhooks.test_vms_class_warnings import cluster
 
-from captf_controllers.api.annotations import SKIP_DRAIN, SKIP_VOLUME_DETACH
+from captf_controllers.api.annotations import SKIP_DRAIN, SKIP_REMEDIATION, SKIP_VOLUME_DETACH
 from captf_controllers.api.kinds import (
-    CLUSTER,
     MACHINE,
     MACHINE_DEPLOYMENT,
     MACHINE_HEALTH_CHECK,
     TERRAFORM_MACHINE,
 )
 from captf_controllers.api.labels import CLUSTER_NAME, DEPLOYMENT_NAME
+from captf_controllers.observe.exemptions import HAS_DATA
 from captf_runtime.objects import Kind, Object
 from captf_runtime.testing.faults import Match, forbidden
 
 SILENT = node_check("Ready", "Unknown")
-NOT_REPLACED = "1 worker is down and is not replaced automatically"
+NOT_REPLACED = "1 machine is down and is not replaced automatically"
 BLOCKED = "the limit on unhealthy workers blocks their replacement"
 
 
@@ -57,10 +56,6 @@ def by_title(captf: CommandLine, target: str = "tfc/prod") -> dict[str, Object]:
     return {one["title"]: one for one in captf.run("why", target, "-o", "json").json["findings"]}
 
 
-def disk_notes(captf: CommandLine, target: str = "tfc/prod") -> list[str]:
-    return [note for note in captf.run("why", target, "-o", "json").json["notes"] if "data disks" in note]
-
-
 @pytest.mark.parametrize("target", ["tfc/prod", "tfm/m1"])
 def test_silent_stateful_worker_is_named_with_the_command_and_what_it_erases(
     captf: CommandLine, harness: Harness, target: str
@@ -69,7 +64,8 @@ def test_silent_stateful_worker_is_named_with_the_command_and_what_it_erases(
     add_health_check(harness, STARTUP_ONLY)
     assert not by_title(captf, target)
     report_node(harness, "Unknown", "NodeReadyUnknown", "m1")
-    (option,) = by_title(captf, target)[NOT_REPLACED]["exits"]
+    restart, option = by_title(captf, target)[NOT_REPLACED]["exits"]
+    assert "keeps its disks" in restart["purpose"]
     assert option["commands"] == [DELETE]
     assert "erases its data disks" in option["purpose"]
 
@@ -83,6 +79,17 @@ def test_stateful_worker_that_is_not_ready_is_named_after_thirty_minutes(
     assert NOT_REPLACED not in by_title(captf)
     harness.advance(1800)
     assert NOT_REPLACED in by_title(captf)
+
+
+@pytest.mark.parametrize("control_plane", [False, True])
+def test_exempt_machine_is_named_although_no_check_lists_it(
+    captf: CommandLine, harness: Harness, control_plane: bool
+) -> None:
+    add_joined(harness, "m1", control_plane=control_plane)
+    harness.client.patch(MACHINE, "m1", {"metadata": {"annotations": {SKIP_REMEDIATION: HAS_DATA}}}, TEAM)
+    add_health_check(harness, SILENT, targets=())
+    report_node(harness, "Unknown", "NodeReadyUnknown", "m1")
+    assert (DELETE in str(by_title(captf)[NOT_REPLACED])) != control_plane, "etcd needs its only member"
 
 
 @pytest.mark.parametrize("cause", ["checked", "control plane", "other check", "connection", "forbidden"])
@@ -123,37 +130,6 @@ def test_limit_is_reported_only_while_it_blocks_a_replacement(
     if is_reported:
         for part in ("6 of the 8 Machines", "unhealthyLessThanOrEqualTo is 5", DELETE):
             assert part in str(found[BLOCKED])
-
-
-@pytest.mark.parametrize(("worker_class", "count"), [("workers", 1), ("stateful", 0)])
-def test_group_of_the_class_with_data_disks_gets_a_note(
-    captf: CommandLine, harness: Harness, worker_class: str, count: int
-) -> None:
-    harness.ensure_cluster()
-    spec = cluster(workers={"class": worker_class}, machineVariables=DISKS)["spec"]
-    harness.client.patch(CLUSTER, "prod", {"spec": {"topology": spec["topology"]}}, TEAM)
-    assert len(disk_notes(captf)) == count
-
-
-@pytest.mark.parametrize(
-    ("variables", "check", "control_plane", "count"),
-    [
-        (DISKS, SILENT, False, 1),
-        (DISKS, STARTUP_ONLY, False, 0),
-        ({}, SILENT, False, 0),
-        (DISKS, SILENT, True, 0),
-    ],
-)
-def test_machine_of_a_flavor_with_data_disks_gets_a_note(
-    captf: CommandLine, harness: Harness, variables: Object, check: Object, control_plane: bool, count: int
-) -> None:
-    add_joined(harness, "m1", control_plane=control_plane)
-    harness.client.patch(TERRAFORM_MACHINE, "m1", {"spec": {"variables": {"cpus": 2} | variables}}, TEAM)
-    add_health_check(harness, check)
-    notes = disk_notes(captf)
-    assert len(notes) == count
-    assert disk_notes(captf, "tfm/m1") == notes
-    assert all(f"kubectl patch machinehealthcheck -n {TEAM} prod-workers" in note for note in notes)
 
 
 @pytest.mark.parametrize(("maximum", "is_noted"), [("5", True), ("1", False)])

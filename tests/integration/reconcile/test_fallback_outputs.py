@@ -49,8 +49,8 @@ def requested_replacements(harness: Harness) -> int:
     return len(harness.events.of("RemediationRequested"))
 
 
-def missing(address: str, *, is_instance: bool) -> Object:
-    return {"captf_missing": {"addresses": [address], "remaining": 1, "mayIncludeInstance": is_instance}}
+def missing(address: str) -> Object:
+    return {"captf_missing": {"addresses": [address], "remaining": 1}}
 
 
 @pytest.fixture
@@ -102,7 +102,7 @@ def test_runner_knows_whether_it_runs_the_tag(machine: Case) -> None:
 
 
 def test_missing_instance_is_replaced_after_the_second_check(machine: Case) -> None:
-    finish_check(machine, TERMINATED | missing("module.role.vm.a", is_instance=True))
+    finish_check(machine, TERMINATED | missing("module.role.vm.a"))
     assert not requested_replacements(machine.harness)
     start_check(machine, after=180)
     finish_check(machine)
@@ -110,7 +110,7 @@ def test_missing_instance_is_replaced_after_the_second_check(machine: Case) -> N
 
 
 def test_missing_record_does_not_confirm_the_report(machine: Case) -> None:
-    finish_check(machine, TERMINATED | missing("module.role.record.a", is_instance=False))
+    finish_check(machine, TERMINATED | missing("module.role.record.a"))
     assert machine.status_and_reason("InfrastructureHealthy") == "False/InstanceDegraded"
     assert not requested_replacements(machine.harness)
 

@@ -79,8 +79,8 @@ def decision(before: dict[str, Any], after: dict[str, Any], **request: Any) -> s
 @pytest.mark.parametrize(
     ("history", "is_ready", "with_other_serials", "without_serials"),
     [
-        ("", False, "ask", "own"),
-        ("", True, "retry", "own"),
+        ("", False, "ask", "ask"),
+        ("", True, "retry", "retry"),
         ("nodeStayedReady", True, "own", "own"),
         ("missed", False, "remove", "remove"),
         ("missed", True, "retry", "retry"),
@@ -88,7 +88,7 @@ def decision(before: dict[str, Any], after: dict[str, Any], **request: Any) -> s
         ("missed renamable", True, "retry", "own"),
         ("missed renamable nodeStayedReady", True, "own", "own"),
         ("missed nodeWasBack", False, "ask", "ask"),
-        ("missed renamable outlived contradicted", False, "ask", "own"),
+        ("missed renamable outlived contradicted", False, "ask", "ask"),
         ("missed renamable outlived contradicted nodeStayedReady", True, "own", "own"),
         ("restored", False, "ask", "ask"),
     ],

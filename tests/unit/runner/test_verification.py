@@ -10,7 +10,7 @@ import pytest
 from tests.support.fake_runtime import FakeImage
 
 from captf_controllers.authoring.checking.provider_table import PROVIDERS
-from captf_controllers.runner.plan.missing import MissingResource, Stage, resource_id
+from captf_controllers.runner.plan.missing import resource_id
 from captf_controllers.runner.plan.provider_table import KNOWN_VM_TYPES, is_vm
 from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH, Plan, PlanError
@@ -112,13 +112,13 @@ def test_witness_finds_every_type_apart_from_known_losses(
 
 @pytest.mark.parametrize(
     ("missed_before", "name", "reused"),
-    [("vm.a", "other", True), ("vm.a", "own", False), ("", "renamed", False)],
+    [("box.a", "other", True), ("box.a", "own", False), ("", "renamed", False)],
 )
 def test_only_a_missed_resource_with_another_name_belongs_to_someone_else(
     missed_before: str, name: str, reused: bool
 ) -> None:
-    refreshed = RefreshResult.of(state("vm.a", missed_before, name="own"), state("vm.a", name=name))
-    assert refreshed.renamed == refreshed.missing.keys() == ({"vm.a"} if reused else set())
+    refreshed = RefreshResult.of(state("box.a", missed_before, name="own"), state("box.a", name=name))
+    assert refreshed.renamed == refreshed.missing.keys() == ({"box.a"} if reused else set())
     assert bool(refreshed.witnessed) is not reused
 
 
@@ -301,58 +301,34 @@ def test_check_of_a_pool_keeps_a_renamed_member_without_listing_it() -> None:
     assert (stored["resources"], stored["outputs"]["instances"]) == (before["resources"], {"value": []})
 
 
-@pytest.mark.parametrize(("outlived", "may_include_instance"), [("", True), ("box.a", False)])
-def test_outlived_loss_is_no_sign_that_an_instance_of_an_unknown_type_has_ended(
-    outlived: str, may_include_instance: bool
+@pytest.mark.parametrize(
+    ("request_", "found", "missed_before", "stop"),
+    [
+        ({"noted": []}, "disk.a", "", "for the first time"),
+        ({"noted": [resource_id("vm.a")]}, "disk.a", "", "for the first time"),
+        ({"noted": []}, "disk.a", "vm.a", "for the first time"),
+        ({"noted": [resource_id("vm.a")]}, "disk.a", "vm.a", None),
+        ({"noted": [], "allowMissing": True}, "disk.a", "", None),
+        ({"noted": [resource_id("vm.a")], "mustFindAny": True}, "disk.a", "vm.a", None),
+        ({"noted": [resource_id("vm.a")], "mustFindAny": True}, "", "vm.a", "any other resource"),
+        ({"mustFindAny": True, "allowMissing": True}, "", "", None),
+    ],
+)
+def test_job_drops_only_what_the_state_lists_as_missing_and_its_note_names(
+    request_: dict[str, Any], found: str, missed_before: str, stop: str | None
 ) -> None:
-    history = {resource_id(one): MissingResource(Stage.OUTLIVED) for one in outlived.split()}
-    refreshed = RefreshResult.of(state("box.a disk.a"), state("disk.a") | {"serial": 1}, history)
-    missing = refreshed.state_with_missing()["outputs"]["captf_missing"]["value"]
-    assert missing["mayIncludeInstance"] is may_include_instance
+    refreshed = RefreshResult.of(state(f"vm.a {found}", missed_before), state(found))
+    step = pod("old", credentials=VERIFIED, **request_).next_step(refreshed)
+    assert stop in step.message if stop else step == Step.PROCEED
 
 
-def outputs_after_check(found: str, missing: str, *, named: str = "", **outputs: Any) -> dict[str, Any]:
-    """Return the stored outputs of a machine. Its provider ID was the ID of the resource `named` before the check."""
+def outputs_after_check(found: str, missing: str, **outputs: Any) -> dict[str, Any]:
+    """Return the stored outputs of a machine."""
     before = state(f"{found} {missing}") | {"outputs": {"provider_id": {"value": "cloud://7"}}}
-    for resource in before["resources"]:
-        if named == f"{resource['type']}.{resource['name']}":
-            resource["instances"] = [{"attributes": {"id": "7"}}]
     refreshed = RefreshResult.of(before, state(found) | {"serial": 1})
     observed = {name: {"value": value} for name, value in outputs.items()}
     stored = replace(refreshed, outputs=observed).state_with_missing()["outputs"]
     return {name: output["value"] for name, output in stored.items()}
-
-
-@pytest.mark.parametrize(
-    ("found", "missing", "named", "has_ended"),
-    [
-        ("hcloud_server.a", "cmdb_virtual_machine.a", "", False),
-        ("libvirt_domain.a", "cmdb_virtual_machine.a", "", False),
-        ("acme_vm.a", "cmdb_virtual_machine.a", "", False),
-        ("acme_server.a", "acme_db_instance.a", "", False),
-        ("acme_vm.a", "aws_instance.gateway", "acme_vm.a", False),
-        ("linode_instance.a", "cmdb_virtual_machine.a", "", False),
-        ("box.a", "cmdb_virtual_machine.a", "box.a", False),
-        ("box.a", "record.a", "", False),
-        ("box.a", "thing.a", "", False),
-        ("cmdb_virtual_machine.a", "hcloud_server.a", "", True),
-        ("cmdb_virtual_machine.a", "acme_vm.a", "acme_vm.a", True),
-        ("aws_instance.gateway", "acme_vm.a", "acme_vm.a", True),
-        ("libvirt_domain.router", "libvirt_domain.a", "", True),
-        ("disk.a", "acme_vm.a cmdb_virtual_machine.a", "", True),
-        ("acme_volume.a acme_floating_ip.a", "box.a", "", True),
-        ("acme_firewall.a acme_security_group.a", "acme_device.a", "", True),
-        ("kubernetes_secret.a", "kubernetes_manifest.a", "", True),
-        ("acme_db_instance.a", "box.a", "box.a", True),
-        ("acme_db_instance.a", "libvirt_domain.a", "", True),
-    ],
-)
-def test_loss_ends_the_instance_only_if_no_resource_that_was_found_is_as_likely_to_be_it(
-    found: str, missing: str, named: str, has_ended: bool
-) -> None:
-    assert (
-        outputs_after_check(found, missing, named=named)["captf_missing"]["mayIncludeInstance"] is has_ended
-    )
 
 
 @pytest.mark.parametrize(
@@ -369,7 +345,6 @@ def test_outputs_that_follow_a_missing_resource_show_whether_the_instance_was_fo
 ) -> None:
     outputs = outputs_after_check(found, missing, health={"state": "terminated"})
     assert outputs.get("provider_id") == ("cloud://7" if is_found else None)
-    assert outputs["captf_missing"]["mayIncludeInstance"] is not is_found
 
 
 def test_removed_resource_stays_missing_in_later_checks() -> None:
@@ -381,11 +356,7 @@ def test_removed_resource_stays_missing_in_later_checks() -> None:
     for _ in range(2):
         edited = RefreshResult.of(edited, edited).state_with_missing()
         missing = edited["outputs"]["captf_missing"]["value"]
-        assert (missing["addresses"], missing["remaining"], missing["mayIncludeInstance"]) == (
-            ["vm.a"],
-            1,
-            True,
-        )
+        assert (missing["addresses"], missing["remaining"]) == (["vm.a"], 1)
 
 
 @pytest.mark.parametrize(
