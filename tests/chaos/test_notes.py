@@ -15,6 +15,7 @@ from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, SECOND_LOOK_
 from tests.chaos.invariants import assert_no_secret
 from tests.chaos.test_host_maintenance import REFRESH_SECONDS, servers
 from tests.chaos.test_overlapping_faults import power_off
+from tests.chaos.test_workflows import delete_cluster
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM
 from tests.support.ipam import Allocator
@@ -99,6 +100,15 @@ def test_note_lasts_30_days_from_its_job(fleet: Fleet, event: str) -> None:
     assert notes(fleet) == []
 
 
+def test_backup_has_the_notes_of_a_cluster_that_was_deleted(fleet: Fleet) -> None:
+    server = leave_running(fleet, fleet.machines[0])
+    delete_cluster(fleet)
+    actions.delete_owner(fleet.env, CLUSTER_REF)
+    fleet.env.collect_garbage()
+    backup_file.restore(fleet.env, backup_file.take(fleet.env))
+    assert noted_ids(fleet.env.stored(SECRET)) == {server}
+
+
 def test_new_machine_with_the_same_name_and_id_outlives_the_note(fleet: Fleet) -> None:
     """On libvirt, a disk's ID is its path, so the disk of the next machine with that name has the same ID."""
     env, ref = fleet.env, fleet.machines[0]
@@ -156,11 +166,15 @@ def add_machine_with_address(fleet: Fleet, ipam: Allocator) -> ObjectRef:
 
 
 @pytest.mark.parametrize("end", ["30 days pass", "a user deletes the note", "the pool is full"])
-def test_note_keeps_the_address(fleet: Fleet, end: str) -> None:
+@pytest.mark.parametrize("is_moved", [False, True])
+def test_note_keeps_the_address(fleet: Fleet, end: str, is_moved: bool) -> None:
     env = fleet.env
     ipam = Allocator(env.client, TEAM, "nodes", ["10.0.0.10", "10.0.0.11"])
     leave_running(fleet, add_machine_with_address(fleet, ipam))
     (kept,) = ipam.allocated()
+    if is_moved:
+        assert moves.move_cluster(env, CLUSTER_REF)
+        env.collect_garbage()
     add_machine_with_address(fleet, ipam)
     assert kept in ipam.allocated()
 

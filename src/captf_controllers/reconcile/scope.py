@@ -13,7 +13,7 @@ from datetime import datetime
 
 import msgspec
 
-from captf_controllers.api.workspace import WorkspaceSpec, WorkspaceStatus
+from captf_controllers.api.workspace import WorkspaceSpec
 from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.cache.seen_unpaused import SeenUnpaused
 from captf_controllers.inputs.build import InputsRequest
@@ -169,7 +169,7 @@ class Adapter:
         """
         return health_observation(outputs.health)
 
-    def status_after_sample(self, status: WorkspaceStatus, health: Observation) -> Mapping[str, object]:
+    def status_after_sample(self, evidence: Evidence, health: Observation) -> Mapping[str, object]:
         """Return the status fields to set after a refresh or an apply has read the module's `health` output."""
         return {}
 

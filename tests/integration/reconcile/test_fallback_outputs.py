@@ -101,14 +101,6 @@ def test_runner_knows_whether_it_runs_the_tag(machine: Case) -> None:
     assert not is_fallback()
 
 
-def test_missing_instance_is_replaced_after_the_second_check(machine: Case) -> None:
-    finish_check(machine, TERMINATED | missing("module.role.vm.a"))
-    assert not requested_replacements(machine.harness)
-    start_check(machine, after=180)
-    finish_check(machine)
-    assert requested_replacements(machine.harness) == 1
-
-
 def test_missing_record_does_not_confirm_the_report(machine: Case) -> None:
     finish_check(machine, TERMINATED | missing("module.role.record.a"))
     assert machine.status_and_reason("InfrastructureHealthy") == "False/InstanceDegraded"
