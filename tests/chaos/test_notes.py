@@ -21,9 +21,9 @@ from tests.support.environment import TEAM
 from tests.support.ipam import Allocator
 
 from captf_controllers.api import labels
-from captf_controllers.api.kinds import IP_ADDRESS_CLAIM
+from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM
 from captf_controllers.state.not_found import delete_expired_notes
-from captf_runtime.objects import SECRET, Object, labels_of, name_of
+from captf_runtime.objects import NAMESPACE, SECRET, Object, labels_of, name_of
 
 
 @pytest.fixture
@@ -105,6 +105,9 @@ def test_backup_has_the_notes_of_a_cluster_that_was_deleted(fleet: Fleet) -> Non
     delete_cluster(fleet)
     actions.delete_owner(fleet.env, CLUSTER_REF)
     fleet.env.collect_garbage()
+    # Without any Cluster, no backup is written.
+    fleet.env.create(NAMESPACE, {"metadata": {"name": "other"}})
+    fleet.env.create(CLUSTER, {"metadata": {"name": "other"}, "spec": {}}, "other")
     backup_file.restore(fleet.env, backup_file.take(fleet.env))
     assert noted_ids(fleet.env.stored(SECRET)) == {server}
 

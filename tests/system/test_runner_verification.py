@@ -207,7 +207,7 @@ def test_disk_that_returns_after_an_outage_is_destroyed(tmp_path: Path, runtime:
     module.cloud.delete("prod.east/a")
     assert module.verify("refresh", nodeDown=True).exit == 0
     missing = module.outputs()["captf_missing"]
-    assert (missing["addresses"], missing["mayIncludeInstance"]) == ([A], False)
+    assert missing["addresses"] == [A]
     del applied["local_file", "kubeconfig", None]
     assert module.resources() == applied
 

@@ -38,6 +38,7 @@ from tests.support.steps import (
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_MACHINE_TEMPLATE
+from captf_controllers.api.storage_keys import EXPIRES_AT
 from captf_controllers.manager.sweeper import Sweeper
 from captf_controllers.rbac.sweep import sweep_all
 from captf_runtime.client import Client
@@ -618,6 +619,28 @@ def test_periodic_sweep_runs_at_start_and_every_period_even_after_a_failure(harn
         harness.clock.advance(30)
         thread.join(60)
     assert not thread.is_alive()
+
+
+def test_periodic_sweep_deletes_only_the_expired_notes(harness: Harness) -> None:
+    for name, expiry in (
+        ("expired", "2000-01-01T00:00:00Z"),
+        ("kept", "2999-01-01T00:00:00Z"),
+        ("malformed", ""),
+    ):
+        metadata = {"name": name, "labels": {labels.NOT_FOUND: "uid"}, "annotations": {EXPIRES_AT: expiry}}
+        harness.create(SECRET, {"metadata": metadata}, TEAM)
+    stop = threading.Event()
+    thread = threading.Thread(
+        target=Sweeper(harness.manager_client, 20.0, "", harness.clock).run, args=(stop,)
+    )
+    thread.start()
+    try:
+        harness.clock.wait_for_waiters(1)
+    finally:
+        stop.set()
+        harness.clock.advance(30)
+        thread.join(60)
+    assert object_names(harness, SECRET) & {"expired", "kept", "malformed"} == {"kept", "malformed"}
 
 
 @pytest.mark.acceptance("CG25")
