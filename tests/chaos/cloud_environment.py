@@ -53,7 +53,7 @@ from captf_runtime.objects import (
 
 MACHINE_FINALIZER = "machine.cluster.x-k8s.io"
 #: The kinds that a check can compare before and after a reconcile.
-OBSERVED_KINDS = SECRET, LEASE, SERVICE_ACCOUNT, ROLE_BINDING, CLUSTER, TERRAFORM_CLUSTER_IDENTITY
+OBSERVED_KINDS = SECRET, LEASE, SERVICE_ACCOUNT, ROLE_BINDING, CLUSTER, MACHINE, TERRAFORM_CLUSTER_IDENTITY
 #: The annotations with which a user ends a backoff.
 _REQUESTS = "captf.io/retry-requested-at", keys.DESTROY_IMAGE, keys.DESTROY_INFRASTRUCTURE, keys.USE_CURRENT
 

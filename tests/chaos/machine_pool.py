@@ -4,12 +4,16 @@ from __future__ import annotations
 
 from tests.chaos.cloud import POOL_REF, HealthCheck, member_ref
 from tests.chaos.cloud_environment import MACHINE_FINALIZER, CloudEnvironment
+from tests.chaos.rollout_rules import created_sizes
 from tests.support.environment import TEAM
 from tests.support.pool_machines import MEMBER
 
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import GROUP, MACHINE, MACHINE_POOL
 from captf_runtime.objects import Object, is_deleting, name_of, uid_of
+
+#: The value of the variable `size` with which a member's server is created, but its Node never joins.
+BROKEN_SIZE = -1
 
 
 def scale(env: CloudEnvironment, replicas: int) -> None:
@@ -34,7 +38,8 @@ def reconcile_machines(env: CloudEnvironment, health_check: HealthCheck) -> None
         env.cloud.health_checks.setdefault(ref, health_check)
         if (provider_id := member["spec"].get("providerID")) != machine["spec"].get("providerID"):
             env.client.patch(MACHINE, ref.name, {"spec": {"providerID": provider_id}}, TEAM)
-            env.cloud.nodes.add(ref)
+            if BROKEN_SIZE not in created_sizes(env, ref):
+                env.cloud.nodes.add(ref)
 
 
 def _new_machine(pool: Object, name: str) -> Object:

@@ -13,6 +13,7 @@ from tests.chaos.invariants import Reconcile
 from captf_controllers.api import labels, names
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
+from captf_controllers.api.references import pool_member_of
 from captf_runtime.objects import (
     LEASE,
     ROLE_BINDING,
@@ -115,11 +116,14 @@ def check_released_object_leaves_the_mirror(env: CloudEnvironment, reconcile: Re
 
 
 def check_sources_are_never_deleted(env: CloudEnvironment, reconcile: Reconcile) -> None:
-    """No reconcile deletes an identity, a Cluster, or a Secret, ServiceAccount, RoleBinding or Lease of a user."""
+    """No reconcile deletes an identity, a Cluster, or a Secret, ServiceAccount, RoleBinding or Lease of a user.
+
+    It deletes a Machine only if that belongs to a pool's member.
+    """
     for kind in reconcile.stored:
         for obj in reconcile.deleted(env, kind):
             is_own = _is_managed(obj) or name_of(obj).startswith(("captf-", "tfstate-", "lock-tfstate-"))
-            assert is_own, f"{kind.kind} {name_of(obj)} was deleted"
+            assert is_own or pool_member_of(obj), f"{kind.kind} {name_of(obj)} was deleted"
 
 
 def check_release_sweeps_the_namespace(env: CloudEnvironment, reconcile: Reconcile) -> None:

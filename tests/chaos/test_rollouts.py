@@ -1,0 +1,115 @@
+"""An edit rolls through a pool while it is edited again, paused and resized, and while members fail.
+
+`rollout_rules.py` fails these tests at the moment of a replacement that breaks a promise.
+"""
+
+from __future__ import annotations
+
+import pytest
+from tests.chaos import actions, machine_pool
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import POOL_REF, ObjectRef
+from tests.chaos.cluster_api import STARTUP_TIMEOUT
+from tests.chaos.fleet import PLAIN_VMS, WITH_DATA, Fleet, Shape
+from tests.chaos.profile import chaos_profile
+from tests.chaos.rollout_rules import created_sizes
+from tests.chaos.test_data_disks import OUTAGE_SECONDS
+from tests.chaos.test_ended_vms import renew_token
+from tests.chaos.test_overlapping_faults import (
+    end_faults,
+    power_off,
+    power_on,
+    resize_pool,
+    restore_management_cluster,
+)
+from tests.chaos.test_workflows import BACKOFF_SECONDS, Event, crash, fail_next_job, play, scale_down
+
+FINAL_SIZE = 2
+
+
+def rolling_pool(env: CheckedEnvironment, shape: Shape) -> Fleet:
+    fleet = Fleet(env, shape, size=0, members=2)
+    resume(fleet, POOL_REF)
+    return fleet
+
+
+def edit(fleet: Fleet, ref: ObjectRef) -> None:
+    actions.change_size(fleet.env, POOL_REF, 100 + fleet.env.cloud.next_number())
+
+
+def edit_badly(fleet: Fleet, ref: ObjectRef) -> None:
+    actions.change_size(fleet.env, POOL_REF, machine_pool.BROKEN_SIZE)
+    fleet.run(120)
+
+
+def undo(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.env.patch(*POOL_REF, {"spec": {"variables": {"size": None}}})
+
+
+def pause(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.env.patch(*POOL_REF, {"spec": {"rolloutStrategy": "OnDelete"}})
+
+
+def resume(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.env.patch(*POOL_REF, {"spec": {"rolloutStrategy": "RollingUpdate"}})
+
+
+def rotate_password(fleet: Fleet, ref: ObjectRef) -> None:
+    actions.rotate_password(fleet.env, POOL_REF, fleet.env.cloud.next_number())
+
+
+def scale_in_during_an_outage(fleet: Fleet, ref: ObjectRef) -> None:
+    machine_pool.scale(fleet.env, 3)
+    fleet.run(120)
+    power_off(fleet, ref)
+    machine_pool.scale(fleet.env, 2)
+
+
+EVENTS: list[Event] = [
+    *[edit, edit_badly, power_off, rotate_password] * 2,
+    crash,
+    fail_next_job,
+    pause,
+    power_on,
+    renew_token,
+    resize_pool,
+    restore_management_cluster,
+    resume,
+    scale_down,
+    scale_in_during_an_outage,
+    undo,
+]
+
+
+@pytest.mark.parametrize("shape", [PLAIN_VMS, WITH_DATA], ids=lambda shape: shape.name)
+@pytest.mark.parametrize("seed", range(chaos_profile(4).max_examples))
+def test_random_rollouts_keep_the_capacity_and_end(
+    module_env: CheckedEnvironment, shape: Shape, seed: int
+) -> None:
+    fleet = rolling_pool(module_env, shape)
+    play(fleet, EVENTS, seed)
+    actions.change_size(module_env, POOL_REF, FINAL_SIZE)
+    resume(fleet, POOL_REF)
+    end_faults(fleet)
+    fleet.wait_for(
+        "the last edit has reached all members",
+        lambda: created_sizes(module_env, POOL_REF) == {FINAL_SIZE},
+        within=3 * BACKOFF_SECONDS,
+    )
+    fleet.wait_until_pool_is_complete()
+
+
+@pytest.mark.parametrize("stop", [undo, pause])
+def test_broken_edit_costs_no_member_with_data_disks_that_goes_silent(
+    module_env: CheckedEnvironment, stop: Event
+) -> None:
+    fleet = rolling_pool(module_env, WITH_DATA)
+    members, resources = fleet.members, module_env.cloud.tracked(POOL_REF)
+    edit_badly(fleet, POOL_REF)
+    power_off(fleet, members[-1])
+    fleet.run(max(OUTAGE_SECONDS, STARTUP_TIMEOUT.seconds + 120))
+    stop(fleet, POOL_REF)
+    fleet.run(300)
+    power_on(fleet, members[-1])
+    fleet.wait_until_pool_is_complete()
+    assert (fleet.members, module_env.cloud.tracked(POOL_REF)) == (members, resources)
