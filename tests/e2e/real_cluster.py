@@ -136,6 +136,13 @@ class RealCluster:
 
         self.management.until(f"{count} Machines with the label {label} have Ready Nodes {version}", running)
 
+    def until_addresses_are_released(self) -> None:
+        """Delete the notes of the VMs that a scenario has removed by hand, and wait until no claim is left."""
+        self.kubectl("delete", "secrets", "--selector=captf.io/not-found")
+        self.management.until(
+            "no claim is left", lambda: not self.management.list("ipaddressclaim", self.namespace)
+        )
+
     def containers(self) -> set[str]:
         """Return the names of the cluster's containers, including stopped ones."""
         owned = f"label=captf.io/namespace={self.name}"

@@ -183,5 +183,5 @@ def test_deleted_cluster_leaves_no_domain_volume_or_claim(
     report("kubectl delete cluster")
     vms.kubectl("delete", "cluster", NAME, "--timeout=9m")
     assert (host.domains(), host.volumes()) == ([], [])
-    vms.management.until("no claim is left", lambda: not vms.management.list("ipaddressclaim", NAME))
+    vms.until_addresses_are_released()
     report("no domain, volume or claim is left")

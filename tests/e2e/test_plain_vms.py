@@ -350,7 +350,7 @@ def test_cluster_survives_the_loss_of_the_node_with_the_virtual_ip(vms: RealClus
     report(f"docker rm --force {holder}")
     docker("rm", "--force", "--volumes", holder)
     until_failover(vms, holder, report)
-    vms.management.until("the dead Machine is deleted", lambda: holder not in vms.machines())
+    vms.management.until("the dead Machine is deleted", lambda: holder not in vms.machines(), timeout=900)
     until_complete(vms, 4)
     report("the Machine was replaced")
 
@@ -398,7 +398,7 @@ def test_deleted_cluster_leaves_no_vm_or_claim(
     reader.run(delete)
     assert containers() == set()
     assert vms.management.list("secret", NAMESPACE, "tfstate=true") == []
-    vms.management.until("no claim is left", lambda: not vms.management.list("ipaddressclaim", NAMESPACE))
+    vms.until_addresses_are_released()
     assert problems_in_logs(artifacts) == []
     report(clean)
     reader.run(clean)

@@ -204,7 +204,7 @@ def assert_nothing_is_left(vms: RealCluster) -> None:
     """Check the VMs, the states and the addresses, and that no destroy has waited for a digest."""
     assert containers() == set()
     assert vms.management.list("secret", NAMESPACE, "tfstate=true") == []
-    vms.management.until("no claim is left", lambda: not vms.management.list("ipaddressclaim", NAMESPACE))
+    vms.until_addresses_are_released()
     assert not vms.kubectl(
         "get", "events", f"--field-selector=reason={EVENT_IMAGE_PULL_FALLBACK}", "--output=name"
     )

@@ -38,6 +38,7 @@ resource "hv_vm" "record" {
 #: The role and the additional code of each module.
 SOURCES = {
     "vm": ("machine", 'resource "hv_vm" "this" { name = var.machine_name }\n'),
+    "device": ("machine", 'resource "hv_device" "this" { name = var.machine_name }\n'),
     "network": ("cluster", NETWORK),
     "alias": ("cluster", NETWORK + ALIAS),
 }
@@ -77,10 +78,10 @@ class Administrator(User):
         self.hypervisor = Hypervisor(folder / "hypervisor")
         self.variables = {"hypervisor": str(self.hypervisor.folder)}
 
-    def machine(self, name: str, runtime: str = "default", **spec: Any) -> Workload:
+    def machine(self, name: str, runtime: str = "default", module: str = "vm", **spec: Any) -> Workload:
         if not self.tenant.jobs():
             self.tenant.ready_cluster(image=manifests.CLUSTER_IMAGE)
-        return self.tenant.machine(name, image=image("vm", runtime), variables=self.variables, **spec)
+        return self.tenant.machine(name, image=image(module, runtime), variables=self.variables, **spec)
 
     def why(self, workload: Workload) -> dict[str, Any]:
         return json.loads(self.tenant.captf("why", workload.kind.kind, workload.name, "-o", "json"))
@@ -110,7 +111,7 @@ def test_lost_provider_holds_the_machine_until_a_user_confirms(
     assert user.hypervisor.vms() == {100: "m1"}
 
 
-def test_failed_creation_drift_and_outage_are_explained(user: Administrator) -> None:
+def test_failed_creation_is_explained(user: Administrator) -> None:
     user.hypervisor.inject("m1", "untracked")
     machine = user.machine("m1", jobs={"failedJobsHistoryLimit": 1})  # Each backoff lasts ten minutes.
     machine.wait_condition("ApplyJobSucceeded", "False/ApplyFailed", containing=f"began and failed: {VM}")
@@ -124,9 +125,14 @@ def test_failed_creation_drift_and_outage_are_explained(user: Administrator) -> 
     user.run(machine, note.partition("Then run: ")[2])
     assert VM not in str(user.why(machine)["notes"])
 
-    user.hypervisor.edit(101, name="renamed")
+
+def test_drift_and_outage_are_explained(user: Administrator) -> None:
+    # Another name of a VM would not be drift, but stop the Job.
+    machine = user.machine("m1", module="device", jobs={"failedJobsHistoryLimit": 1})
+    machine.wait_ready()
+    user.hypervisor.edit(100, name="renamed")
     user.tenant.captf("drift", "tfm", "m1")
-    machine.wait_condition("DriftDetected", "True/DriftReported", containing=f"({VM})")
+    machine.wait_condition("DriftDetected", "True/DriftReported", containing="(module.role.hv_device.this)")
     user.hypervisor.inject("m1", "outage")
     user.hypervisor.inject("renamed", "outage")
     user.tenant.captf("refresh", "tfm", "m1")
@@ -142,7 +148,7 @@ def test_failed_creation_drift_and_outage_are_explained(user: Administrator) -> 
 
     user.hypervisor.inject("m1", None)
     user.hypervisor.inject("renamed", None)
-    user.hypervisor.edit(101, name="m1")
+    user.hypervisor.edit(100, name="m1")
     user.run(machine, user.advice(machine, "retry now"))
     machine.wait_condition("DriftJobSucceeded", "True/DriftChecked")
     user.run(machine, user.advice(machine, "check again now"))
