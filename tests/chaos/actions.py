@@ -259,6 +259,7 @@ def replace_with_manifest(env: CheckedEnvironment, ref: ObjectRef) -> None:
     except (InternalError, Invalid):  # The webhook has failed closed, or has denied the request.
         return
     if env.server.webhooks_respond:
+        advance_time(env, ref, 10)  # The cache may lag.
         env.checked_reconcile(ref)
     if env.object_of(ref) is not None and not owner_references(env.object_of(ref) or {}):
         patch(env, ref, {"metadata": {"ownerReferences": obj["metadata"].get("ownerReferences")}})
@@ -730,7 +731,8 @@ def restore_with_old_owner(env: CheckedEnvironment, ref: ObjectRef, kind: OwnerK
     """
     restore_backup(env, ref, RestoreOptions())
     machine = env.peek(MACHINE, MACHINE_REF.name)
-    if machine is None or is_deleting(machine) or not env.object_of(MACHINE_REF):
+    cluster = env.peek(CLUSTER, CLUSTER_REF.name)  # Without it, Cluster API does not reconcile the Machine.
+    if not all(one and not is_deleting(one) for one in (cluster, machine, env.object_of(MACHINE_REF))):
         return
     for _ in range(2):
         env.checked_reconcile(MACHINE_REF)
