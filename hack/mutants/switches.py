@@ -1,0 +1,62 @@
+"""Import source files with a switch around each condition, so that a forked process can disable one of them."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterable, Sequence
+from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from pathlib import Path
+from types import CodeType, ModuleType
+
+from hack.mutants.conditions import SWITCH, Mutant, instrument
+
+
+class Switches:
+    """The mutants of some files, and the import hook that loads these files with their switches."""
+
+    def __init__(self, paths: Iterable[Path]) -> None:
+        self.mutants: list[Mutant] = []
+        self._code: dict[Path, CodeType] = {}
+        for path in paths:
+            tree, mutants = instrument(path.read_text(encoding="utf-8"), str(path), len(self.mutants))
+            self.mutants += mutants
+            self._code[path.resolve()] = compile(tree, path.resolve(), "exec")
+        #: The number of the condition that is disabled in this process.
+        self.disabled: int | None = None
+        self._reached: set[int] = set()
+
+    def install(self) -> None:
+        """Add the import hook. It has no effect on a module that is already imported."""
+        sys.meta_path.insert(0, self)
+
+    def take_reached(self) -> list[int]:
+        """Return the mutants that would have changed the value of their condition since the last call."""
+        reached = sorted(self._reached)
+        self._reached.clear()
+        return reached
+
+    def find_spec(self, name: str, path: Sequence[str] | None, target: object = None) -> ModuleSpec | None:
+        """Return the instrumented module, or None for any other module."""
+        spec = PathFinder.find_spec(name, path)
+        if spec is None or spec.origin is None or Path(spec.origin).resolve() not in self._code:
+            return None
+        spec.loader = _Loader(name, spec.origin, self._code[Path(spec.origin).resolve()], self)
+        return spec
+
+    def __call__(self, number: int, value: object) -> object:
+        """Return the value that the instrumented code uses for a condition."""
+        replacement = self.mutants[number].replacement
+        if bool(value) != replacement:
+            self._reached.add(number)
+        return replacement if number == self.disabled else value
+
+
+class _Loader(SourceFileLoader):
+    def __init__(self, name: str, path: str, code: CodeType, switches: Switches) -> None:
+        super().__init__(name, path)
+        self._code = code
+        self._switches = switches
+
+    def exec_module(self, module: ModuleType) -> None:
+        setattr(module, SWITCH, self._switches)
+        exec(self._code, vars(module))
