@@ -16,7 +16,13 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.identity import TerraformClusterIdentitySpec
-from captf_controllers.api.kinds import API_VERSION, CLUSTER, TERRAFORM_CLUSTER_IDENTITY, workload_kind
+from captf_controllers.api.kinds import (
+    API_VERSION,
+    CLUSTER,
+    TERRAFORM_CLUSTER_IDENTITY,
+    TERRAFORM_MACHINE,
+    workload_kind,
+)
 from captf_controllers.api.owner import Owner
 from captf_controllers.backup.errors import BackupError
 from captf_controllers.cli.connection import Connection, one_line, permission
@@ -31,6 +37,7 @@ from captf_controllers.ledger import storage
 from captf_controllers.ledger.applied_values import find_applied_values
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.state.backups import fetch_backup, list_backups
+from captf_controllers.state.outputs import read_provider_ids
 from captf_controllers.state.parsing import State, StateUnreadable, assemble, parse_payload
 from captf_controllers.state.reader import read_state
 from captf_runtime.client import Client, Forbidden, NotFound
@@ -63,7 +70,7 @@ def destroy(connection: Connection, target: Target, flags: ConfirmOptions, *, sk
 
     click.echo("\n".join(_preview(retained)))
     ask(flags.yes, "Destroy these resources?")
-    obj = unfinished or client.create(kind, _manifest(client, retained, inputs), namespace)
+    obj = unfinished or client.create(kind, _manifest(client, retained, state, inputs), namespace)
     inspection = Inspection(connection, obj) if flags.wait else None
     client.delete(kind, target.name, namespace, propagation_policy="Background", uid=uid_of(obj))
     command = pasteable_text(f"captf why {target.short} -n {namespace}")
@@ -186,8 +193,17 @@ def _rejection(cause: str) -> click.ClickException:
 # The object that runs the destroy
 
 
-def _manifest(client: Client, retained: Retained, inputs: RunInputs) -> Object:
+def _manifest(client: Client, retained: Retained, state: State, inputs: RunInputs) -> Object:
     identity = {"name": inputs.identity} | ({"kind": inputs.identity_kind} if inputs.identity_kind else {})
+    spec: Object = {
+        "source": {"image": inputs.image},
+        "identityRef": identity,
+        "adoptRetainedState": True,
+        "deletionPolicy": "Destroy",
+    }
+    if retained.kind == TERRAFORM_MACHINE.kind and (provider_ids := read_provider_ids(state.outputs)):
+        # The manager holds the destroy if another machine gets this ID.
+        spec["providerID"] = min(provider_ids)
     return {
         "apiVersion": API_VERSION,
         "kind": retained.kind,
@@ -197,12 +213,7 @@ def _manifest(client: Client, retained: Retained, inputs: RunInputs) -> Object:
             "annotations": {keys.DESTROYS_RETAINED: retained.uid},
             "finalizers": [finalizer_of(retained.kind)],
         },
-        "spec": {
-            "source": {"image": inputs.image},
-            "identityRef": identity,
-            "adoptRetainedState": True,
-            "deletionPolicy": "Destroy",
-        },
+        "spec": spec,
     }
 
 

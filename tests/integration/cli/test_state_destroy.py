@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -117,6 +118,19 @@ def test_object_gets_the_watch_filter_of_its_cluster(captf: CommandLine, machine
     case.harness.client.patch(CLUSTER, "prod", {"metadata": {"labels": {labels.WATCH_FILTER: "a"}}}, TEAM)
     destroy(captf, case)
     assert labels_of(case.object)[labels.WATCH_FILTER] == "a"
+
+
+def test_manager_holds_the_destroy_of_an_instance_that_another_machine_has_taken_since(
+    captf: CommandLine, machine_case: Case
+) -> None:
+    retained_vm(case := machine_case)
+    destroy(captf, case)
+    harness = case.harness
+    harness.provisioned(case.kind, "twin")
+    harness.restart()
+    harness.env = replace(harness.env, same_provider_id=lambda _: [case.name, "twin"])
+    case.settle()
+    assert (case.jobs(), "also belongs to TerraformMachine twin" in case.message("Deleting")) == ([], True)
 
 
 def test_interrupted_command_starts_no_job_and_can_be_repeated(captf: CommandLine, case: Case) -> None:
