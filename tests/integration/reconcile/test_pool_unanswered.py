@@ -49,11 +49,14 @@ def test_member_is_neither_retried_nor_replaced_until_the_confirmation(pool: Clo
     assert CONFIRM_NO_RESOURCES not in annotations_of(pool.members()[held])
 
 
-def test_deleted_member_stays_while_the_pool_replaces_another_one(pool: CloudPool) -> None:
+@pytest.mark.parametrize("rounds_between", [4, 0])
+def test_deleted_member_stays_while_the_pool_replaces_another_one(
+    pool: CloudPool, rounds_between: int
+) -> None:
     (held,) = pool.failing()
     (running,) = pool.servers
     pool.change(replicas=1)
-    pool.run(4)
+    pool.run(rounds_between)
     pool.delete_machine(running)
     pool.run(12, seconds=61)
     (replacement,) = pool.servers

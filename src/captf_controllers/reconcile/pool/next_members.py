@@ -35,6 +35,7 @@ class Member:
 
     Attributes:
         created: the creation time of the member's object, in seconds since the epoch.
+        deleted: the deletion time of its Machine in the same unit, or 0.
         failures: the number of consecutive failures to create or destroy the member's instance.
         undeletable: the last attempt to destroy the member has failed.
         ready: the Node of the member's Machine is Ready, and the instance is not terminated.
@@ -54,6 +55,7 @@ class Member:
     stage: Stage = "active"
     failure_domain: str | None = None
     created: float = 0.0
+    deleted: float = 0.0
     failures: int = 0
     undeletable: bool = False
     has_instance: bool = True
@@ -109,6 +111,7 @@ def decide(
     - A member whose instance could not be destroyed is retried if it is in `due`, and does not delay a rollout.
     """
     broken = {one.name: cause for one in members if (cause := _replacement_cause(one, domains, due))}
+    broken |= _displaced(members, replicas)
     active = [one for one in members if one.stage == "active" and one.name not in broken]
     held = [one for one in members if one.stage == "held"]
     never_created = [one for one in members if one.name in broken and one.failures]
@@ -140,6 +143,24 @@ def _replacement_cause(member: Member, domains: Sequence[str], due: Collection[s
     if member.name in due and member.failures >= MOVE_AFTER_FAILURES and has_other_domain:
         return f"its instance could not be created in {member.failures} attempts"
     return ""
+
+
+def _displaced(members: Sequence[Member], replicas: int) -> dict[str, str]:
+    """Return the unanswered creations that give up their place, so that a deleted member gets its replacement.
+
+    If one reconcile sees a scale-in and the deletion of a Machine, no member is missing, although one that waits for a
+    user has no instance. Each deletion displaces one such member at most, because a new attempt may leave another VM.
+    """
+    staying = [one for one in members if one.stage in ("active", "held")]
+    if len(staying) != replicas:
+        return {}
+    newest = max((one.created for one in staying), default=0.0)
+    leaving = (one for one in members if one.stage in ("draining", "drained") and one.has_instance)
+    count = sum(one.deleted > newest for one in leaving)
+    unanswered = [
+        one for one in staying if one.stage == "active" and one.may_have_untracked_vm and one.removable
+    ]
+    return {one.name: "the pool is scaled in" for one in unanswered[:count]}
 
 
 def _needs_rollout(active: Sequence[Member], replicas: int) -> bool:
