@@ -291,7 +291,7 @@ def change_size(env: CheckedEnvironment, ref: ObjectRef, size: int) -> None:
 
 
 def change_zone(env: CheckedEnvironment, ref: ObjectRef, zone: str) -> None:
-    """Request a change that replaces the resource. On a cluster it needs an approval."""
+    """Request a change that replaces the resource. It needs an approval."""
     patch(env, ref, {"spec": {"variables": {"zone": zone}}})
     _approve_for_destroy(env, [ref], zone=zone)
 

@@ -68,13 +68,15 @@ def machine_and_pool_applying(env: CheckedEnvironment) -> None:
 
 
 def pool_replacing(env: CheckedEnvironment) -> None:
-    """The Job of an apply that replaces the pool's resource has been created."""
+    """The Job of an approved apply that replaces the pool's resource has been created."""
     all_ready(env)
     actions.change_zone(env, POOL_REF, "b")
-    for _ in range(3):
+    for _ in range(5):
         env.advance(1)
         env.settle(*POOL_REF)
-        if env.run_of(job := env.running_job(POOL_REF.name)).op == "apply":
+        actions.approve_plans(env, POOL_REF)
+        env.settle(*POOL_REF)
+        if env.run_of(job := env.running_job(POOL_REF.name)).op == "apply" and env.cloud.approved_plans:
             return
         env.runner.finish(job)
     raise AssertionError("the apply of the pool did not start")

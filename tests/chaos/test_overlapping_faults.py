@@ -209,4 +209,6 @@ def test_member_that_was_missed_before_a_restore_is_replaced(module_env: Checked
     actions.delete_by_hand(module_env, ref, "server")
     fleet.wait_for("a check misses the server", lambda: ref in module_env.cloud.misses, 600)
     restore_management_cluster(fleet, ref)
+    fleet.wait_for("the member is removed", lambda: ref not in fleet.members or is_applying(fleet), 900)
+    fleet.without_digest.clear()  # An apply never falls back to the tag.
     fleet.wait_until_pool_is_complete(within=900)

@@ -35,6 +35,19 @@ def start_first_apply(env: CheckedEnvironment, ref: ObjectRef) -> None:
         env.runner.start(job)
 
 
+def test_lost_plan_key_does_not_end_the_backoff_of_an_apply(env: CheckedEnvironment) -> None:
+    """An inputs hash that depended on that key would look like a correction of the spec."""
+    starting_points.reset(env, starting_points.cluster_ready)
+    actions.change_region(env, CLUSTER_REF, "south")
+    env.settle(*CLUSTER_REF)
+    env.runner.finish(env.running_job(CLUSTER_REF.name, op="apply"), "failed")
+    env.settle(*CLUSTER_REF)
+    actions.delete_secrets(env, CLUSTER_REF, "plan key")
+    for _ in range(3):
+        env.checked_reconcile(CLUSTER_REF)
+    assert not env.unfinished_jobs(CLUSTER_REF)
+
+
 def test_failed_drift_check_is_reported_once(env: CheckedEnvironment) -> None:
     """A later reconcile no longer has the runner's result, and must not report a different failure."""
     env.ensure_cluster()

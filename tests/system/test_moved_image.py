@@ -1,4 +1,4 @@
-"""With Cluster API's real manager, a pool's members survive a new OS image, and a corrected module scales again."""
+"""With Cluster API's real manager, a pool scales after a new OS image, and its running member keeps its VM."""
 
 from __future__ import annotations
 
@@ -13,7 +13,6 @@ from captf_controllers.localenv.status import condition
 from captf_runtime.objects import Object, is_deleting, name_of, uid_of
 
 POOL = "pool"
-CORRECTED_IMAGE = "example.com/tests/corrected-pool:v1"
 #: Stands for a data source that looks up the newest OS image, and for an argument that forces a replacement.
 NEWEST_IMAGE = """
 resource "terraform_data" "image" {
@@ -25,23 +24,18 @@ FORCES_REPLACEMENT = "  lifecycle { replace_triggered_by = [terraform_data.image
 
 
 class Management(ManagementCluster):
-    """Has a pool module that replaces its VMs for a new OS image, and a corrected one."""
+    """Has a pool module that replaces its VMs for a new OS image."""
 
     def _write_images(self) -> None:
         super()._write_images()
         file = self._modules[manifests.POOL_IMAGE] / "pool.tf"
-        corrected = file.read_text() + NEWEST_IMAGE
-        assert LAST_ARGUMENT in corrected
-        file.write_text(corrected.replace(LAST_ARGUMENT, LAST_ARGUMENT + FORCES_REPLACEMENT))
-        self._modules[CORRECTED_IMAGE] = folder = self.folder / "corrected"
-        folder.mkdir()
-        (folder / "pool.tf").write_text(corrected)
-        self._providers[CORRECTED_IMAGE] = self._providers[manifests.POOL_IMAGE]
-        self._runtimes[CORRECTED_IMAGE] = self._runtimes[manifests.POOL_IMAGE]
+        text = file.read_text() + NEWEST_IMAGE
+        assert LAST_ARGUMENT in text
+        file.write_text(text.replace(LAST_ARGUMENT, LAST_ARGUMENT + FORCES_REPLACEMENT))
 
 
 @pytest.mark.long
-def test_members_survive_a_moved_image_and_the_corrected_module_scales_again(tmp_path: Path) -> None:
+def test_pool_scales_after_a_moved_image_and_keeps_its_member(tmp_path: Path) -> None:
     with workload_cluster(tmp_path) as workload, Management(workload) as management:
         client, namespace = management.client, management.namespace
         newest_image = workload.hypervisor.folder / "newest-image"
@@ -57,19 +51,10 @@ def test_members_survive_a_moved_image_and_the_corrected_module_scales_again(tmp
 
         newest_image.write_text("debian-13")
         client.patch(MACHINE_POOL, POOL, {"spec": {"replicas": 2}}, namespace)
-        management.wait(
-            lambda: condition(pool(cluster), "ApplyJobSucceeded").get("reason") == "DestructivePlanBlocked",
-            "the scale-out stops",
-        )
-        why = management.captf("why", "tfmp", POOL).output
-        assert f'hv_vm.member["{first}"] (replace, forced by replace_triggered_by)' in why
-        assert ready_members(cluster) == before
-
-        client.patch(
-            TERRAFORM_MACHINE_POOL, POOL, {"spec": {"source": {"image": CORRECTED_IMAGE}}}, namespace
-        )
         assert before.items() < wait_for_members(cluster, 2).items()
         assert "203.0.113.1" in vm_file.read_text()
+        omitted = f'hv_vm.member["{first}"] (replace, forced by replace_triggered_by)'
+        assert omitted in condition(pool(cluster), "ApplyJobSucceeded")["message"]
         assert "pendingPlanRef" not in pool(cluster)["status"]
 
 
