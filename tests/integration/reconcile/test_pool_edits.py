@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -11,8 +12,12 @@ from tests.support.pool_machines import MEMBER, NAME, POOL
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.canonical import canonical
+from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.views import fingerprint
+from captf_controllers.ledger import storage
+from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.node_health import is_node_ready
+from captf_controllers.reconcile.pool.module_hashes import attempt_hash
 from captf_runtime.objects import SECRET, annotations_of, is_deleting
 
 REPLICAS = 2
@@ -197,6 +202,23 @@ def test_module_hash_of_0_11_is_converted(
     assert set(pool.destroyed) == (old if replaced else set())
     assert replaced or (pool.members().keys(), pool.applies) == (old, applies)
     assert earlier not in module_hashes(pool)
+
+
+def test_module_hash_with_both_forms_is_converted(harness: Harness) -> None:
+    pool = start(harness)
+    (current,) = module_hashes(pool)
+    both = f"{current.removeprefix('m2:')}.0123456789ab"
+    pool.client.patch(MEMBER, max(pool.servers), {"spec": {"origin": {"moduleHash": both}}}, TEAM)
+    pool.settle()
+    assert module_hashes(pool) == {current}
+
+
+def test_hash_of_a_failed_attempt_needs_the_key(harness: Harness) -> None:
+    start(harness, **FROM_SECRET)
+    applied = storage.load(harness.client, Ledger(Owner.of(harness.get(POOL, NAME)))).applied
+    assert applied is not None
+    assert attempt_hash(NAME, applied) not in (None, attempt_hash(NAME, replace(applied, hash_key="guess")))
+    assert attempt_hash(NAME, replace(applied, hash_key="")) is None
 
 
 def test_member_without_an_origin_counts_as_current(harness: Harness) -> None:

@@ -230,6 +230,20 @@ def test_member_that_is_unhealthy_only_in_the_cache_is_kept(pool: MemberPool) ->
     assert (pool.terminating(), len(pool.members())) == ([], 2)
 
 
+def test_destroy_waits_for_a_machine_that_is_not_cached(pool: MemberPool) -> None:
+    pool.harness.cache.lag({MACHINE.kind: 600})
+    cached = set(pool.machines())
+    pool.change(replicas=3)
+    pool.converge()
+    pool.harness.delete(POOL, NAME)
+    pool.settle()
+    assert len(pool.terminating()) == 3
+    for name in cached:
+        pool.finish_drain(name)
+    pool.settle()
+    assert (pool.is_idle(), pool.condition("ApplyJobSucceeded")[0]) == (True, "Unknown/WaitingForDrain")
+
+
 def test_size_annotations_are_left_to_the_cluster_autoscaler(pool: MemberPool) -> None:
     prefix = "cluster.x-k8s.io/cluster-api-autoscaler-node-group"
     sizes = {f"{prefix}-min-size": "1", f"{prefix}-max-size": "5"}
