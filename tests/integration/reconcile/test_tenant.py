@@ -660,7 +660,8 @@ def test_credential_mirror_cannot_be_a_source_of_variables(harness: Harness, cas
 def test_existing_secrets_with_the_record_names_do_not_fail_the_reconcile(
     harness: Harness, case: Case, record: str
 ) -> None:
-    # The name of a Job has a hash of its inputs, so the test reads it from a trial run.
+    # The name of a Job has a hash of its inputs, so the test reads it from a trial run with the same bootstrap Secret.
+    harness.create(SECRET, secret("m1-bootstrap", {"value": "#cloud-config\n"}), TEAM)
     before = harness.checkpoint()
     harness.add(KIND, "m1")
     case.settle()
