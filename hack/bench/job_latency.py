@@ -25,7 +25,7 @@ import click
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import CLUSTER, TERRAFORM_CLUSTER
-from captf_controllers.inputs.rendering import MAIN_FILE, TFVARS_FILE
+from captf_controllers.contract.rendering import MAIN_FILE, TFVARS_FILE
 from captf_controllers.jobs.views import SOURCE_CONTAINER
 from captf_controllers.json_paths import mapping_at
 from captf_controllers.localenv import manifests

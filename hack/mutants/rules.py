@@ -9,7 +9,7 @@ RULES = {
     "deletion": ("deletion/decision.py",),
     "applies": ("runner/plan/apply_guard.py",),
     "verification": ("runner/plan/verification.py",),
-    "remediation": ("reconcile/remediation.py",),
+    "remediation": ("remediation.py",),
     "move": ("reconcile/move.py",),
 }
 #: A mutant exists only in the process of the test, so the tests that start a runner or a manager cannot notice it.

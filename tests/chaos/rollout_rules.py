@@ -10,7 +10,7 @@ from tests.chaos.cloud_environment import CloudEnvironment, infrastructure_of
 from tests.chaos.invariants import Reconcile, conditions_of
 
 from captf_controllers.api.kinds import MACHINE, MACHINE_POOL, TERRAFORM_MACHINE_POOL_MACHINE
-from captf_controllers.observe.node_health import node_name
+from captf_controllers.capi.node_health import node_name
 from captf_runtime.objects import Object, is_deleting, name_of
 
 

@@ -23,9 +23,9 @@ from tests.support.environment import TEAM
 from tests.support.paths import REPOSITORY
 from tests.support.samples import assert_sample, sample_names
 
+from captf_controllers.advice.classification import classify
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.api.labels import CLUSTER_NAME, CONTROL_PLANE
-from captf_controllers.observe.classification import classify
 
 MISSING_RESOURCES = REPOSITORY / "docs" / "missing-resources.md"
 M1 = ObjectRef("TerraformMachine", "m1")

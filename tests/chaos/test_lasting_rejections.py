@@ -34,7 +34,7 @@ from tests.support.environment import Harness
 from tests.support.fake_server import MANAGER
 from tests.support.steps import Step, do, given, run_steps, scenario_id
 
-from captf_controllers.observe.classification import classify
+from captf_controllers.advice.classification import classify
 from captf_controllers.rbac.sweep import sweep_all
 from captf_runtime.client import ApiError
 from captf_runtime.testing.faults import Action, Match, error, forbidden

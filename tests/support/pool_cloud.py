@@ -20,7 +20,7 @@ from tests.support.pool_machines import NAME, POOL, MemberPool, pool_outputs
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
 from captf_controllers.api.kinds import MACHINE
-from captf_controllers.observe.node_health import is_node_ready
+from captf_controllers.capi.node_health import is_node_ready
 from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.summary import NO_CHANGES
 from captf_controllers.runner.plan.verification import (

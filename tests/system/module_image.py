@@ -12,8 +12,8 @@ from typing import Any
 from tests.support.fake_runtime import FakeImage
 from tests.support.paths import REPOSITORY
 
-from captf_controllers.inputs import rendering
-from captf_controllers.inputs.contract import ADDRESSES_INPUT, CONTRACT_INPUTS
+from captf_controllers.contract import rendering
+from captf_controllers.contract.inputs import ADDRESSES_INPUT, CONTRACT_INPUTS
 from captf_controllers.localenv.environment import find_runtime, write_runtime
 
 EXAMPLES = REPOSITORY / "examples" / "modules"

@@ -11,8 +11,8 @@ from tests.system.module_image import ModuleImage
 
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import ResourceImport
+from captf_controllers.contract.rendering import Files
 from captf_controllers.inputs.imports import entries_of, with_imports
-from captf_controllers.inputs.rendering import Files
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.state.pushed import rewrite
 from captf_runtime.testing.programs import require

@@ -14,8 +14,8 @@ from tests.support.fake_runtime import RunnerResult
 from tests.system.hypervisor import PROVIDER, Hypervisor, write_mirror, write_runtime_without_tls
 from tests.system.module_image import ModuleImage, contract_inputs
 
-from captf_controllers.inputs import rendering
-from captf_controllers.inputs.contract import MEMBERS_INPUT
+from captf_controllers.contract import rendering
+from captf_controllers.contract.inputs import MEMBERS_INPUT
 from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.plan.missing import resource_id
 from captf_controllers.runner.plan.summary import MISSING_OUTPUT

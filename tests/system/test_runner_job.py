@@ -18,7 +18,7 @@ from tests.system.module_image import EXAMPLES, REPOSITORY, contract_inputs
 from captf_controllers.api import names
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import JobPolicy, Operation
-from captf_controllers.inputs.rendering import BACKEND_ONLY, Files, render
+from captf_controllers.contract.rendering import BACKEND_ONLY, Files, render
 from captf_controllers.jobs.outcomes import FinishedJob, classify
 from captf_controllers.jobs.podspec import Guard, JobRequest, JobTarget, Restore, build_job
 from captf_controllers.jobs.policy import merge_policies

@@ -14,10 +14,10 @@ from tests.system.module_image import BOOTSTRAP, KINDS, ModuleImage, contract_in
 from tests.system.places import write_mirror
 
 from captf_controllers.api.workspace import PublishedOutputs
-from captf_controllers.inputs.published import root_outputs
+from captf_controllers.contract.outputs import OutputFacts, map_outputs
+from captf_controllers.contract.published import root_outputs
 from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH
 from captf_controllers.runner.plan.verification import REQUEST_FILE
-from captf_controllers.state.outputs import OutputFacts, map_outputs
 from captf_controllers.state.parsing import classify
 from captf_runtime.testing.programs import require
 

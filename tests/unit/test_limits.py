@@ -14,8 +14,8 @@ import click
 import msgspec
 import pytest
 from tests.support.state_secrets import SUFFIX, payload, state_secrets
-from tests.unit.inputs.test_variables import config_map, merged, ref, rejected
-from tests.unit.state.test_outputs import CLUSTER, POOL, RUNNING, outputs
+from tests.unit.contract.test_outputs import CLUSTER, POOL, RUNNING, outputs
+from tests.unit.contract.test_variables import config_map, merged, ref, rejected
 from tests.unit.webhooks.test_rules import DELETING, violations_of, workload
 
 from captf_controllers.api import names
@@ -23,12 +23,12 @@ from captf_controllers.api.canonical import MAX_INDENTED_BYTES, JsonError, inden
 from captf_controllers.api.hashes import inputs_hash
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.cli.module_commands import _read_bootstrap_data
+from captf_controllers.contract.outputs import OutputFacts, OutputsResult, map_outputs, read_exports
+from captf_controllers.contract.shapes import ContractError
 from captf_controllers.runner.plan import summary
 from captf_controllers.state import addresses, parsing, pushed
-from captf_controllers.state.outputs import OutputFacts, OutputsResult, map_outputs, read_exports
 from captf_controllers.state.parsing import Output, StateUnreadable, classify
 from captf_controllers.state.reader import StateCache, _Parse
-from captf_controllers.state.shapes import ContractError
 from captf_runtime.objects import Object
 
 BASE = names.state_secret(SUFFIX)

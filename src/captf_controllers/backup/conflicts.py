@@ -9,8 +9,8 @@ from captf_controllers.api import labels
 from captf_controllers.api.kinds import CLUSTER
 from captf_controllers.backup.contents import Key, is_a
 from captf_controllers.backup.progress import Phase, phase_of
+from captf_controllers.capi.owners import is_cluster_paused
 from captf_controllers.json_paths import members
-from captf_controllers.observe.owners import is_cluster_paused
 from captf_runtime.objects import (
     CONFIG_MAP,
     NAMESPACE,

@@ -24,8 +24,8 @@ from captf_controllers.backup.comparison import is_control_plane, is_ready, mach
 from captf_controllers.backup.contents import Key
 from captf_controllers.backup.errors import BackupError
 from captf_controllers.backup.planning import Plan
+from captf_controllers.capi.owners import is_cluster_paused
 from captf_controllers.json_paths import at
-from captf_controllers.observe.owners import is_cluster_paused
 from captf_runtime.client import Client
 from captf_runtime.client.errors import ApiError, BadRequest, Forbidden, Invalid, NotFound
 from captf_runtime.objects import NODE, Kind, Object, annotations_of, name_of, namespace_of, uid_of

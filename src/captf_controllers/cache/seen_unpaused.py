@@ -8,7 +8,7 @@ again.
 from __future__ import annotations
 
 from captf_controllers.api.owner import Owner
-from captf_controllers.observe.owners import Owners
+from captf_controllers.capi.owners import Owners
 
 
 class SeenUnpaused:

@@ -13,18 +13,20 @@ from datetime import datetime
 from typing import Literal, TypeVar
 
 from captf_controllers.api import labels, names
+from captf_controllers.capi.owners import Owners, find_owners
 from captf_controllers.cli.connection import Connection, permission
 from captf_controllers.cli.target import Target
+from captf_controllers.deletion.cause import observe_deletion_cause
+from captf_controllers.deletion.facts import Facts, checked_state, gather_facts
+from captf_controllers.deletion.kept import find_kept
 from captf_controllers.jobs.leases import Leases
 from captf_controllers.jobs.stranded import find_stranded_pod
 from captf_controllers.jobs.stuck import decide_stop, never_started
 from captf_controllers.jobs.views import JobView, list_pods, newest_pod
 from captf_controllers.observe import observer
 from captf_controllers.observe.config import read_accepted, resolve_config
-from captf_controllers.observe.evidence import Evidence, Facts, checked_state, gather_facts
+from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.holds import CheckedState
-from captf_controllers.observe.kept import find_kept
-from captf_controllers.observe.owners import Owners, find_owners
 from captf_controllers.state.backups import BackupSet, list_backups, verify_backup
 from captf_controllers.state.lock import read_lock
 from captf_controllers.state.parsing import StateReading
@@ -81,7 +83,7 @@ class Inspection(Evidence):
         if active is not None:
             self.stranded_pod = find_stranded_pod(active.name, self.pods, self.now)
         self.lock = attempt(lambda: read_lock(client, owner))
-        attempt(lambda: observer.observe_deletion_cause(client, client, self))
+        attempt(lambda: observe_deletion_cause(client, client, self))
         with suppress(Forbidden):
             self.namespace_terminating = observer.is_namespace_terminating(client, namespace)
         #: The names of complete backups that do not match their digest. Checked only if the state is unreadable.

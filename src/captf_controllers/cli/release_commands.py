@@ -25,7 +25,7 @@ from captf_controllers.cli.why.activity import PARTIAL_DESTROY
 from captf_controllers.cli.why.explanation import explain
 from captf_controllers.cli.why.findings import next_step
 from captf_controllers.deletion.decision import Cleanup, Start
-from captf_controllers.observe.waits import Wait
+from captf_controllers.deletion.waits import Wait
 from captf_runtime.objects import Object
 
 Verb = Literal["abandon", "retain"]

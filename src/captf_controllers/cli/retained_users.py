@@ -20,14 +20,14 @@ from captf_controllers.api.kinds import (
 )
 from captf_controllers.api.owner import Owner
 from captf_controllers.backup import workload
+from captf_controllers.capi.owners import refers_to
 from captf_controllers.cli.connection import permission
 from captf_controllers.cli.inventory import resource_line
+from captf_controllers.contract.outputs import read_provider_ids
 from captf_controllers.json_paths import text_at
-from captf_controllers.observe.owners import refers_to
 from captf_controllers.runner.redaction import REPLACEMENT
 from captf_controllers.state.addresses import type_in_address
 from captf_controllers.state.descriptions import Resources, managed_resources
-from captf_controllers.state.outputs import read_provider_ids
 from captf_controllers.state.parsing import State, StateUnreadable
 from captf_controllers.state.retained import retained_key
 from captf_runtime.client import Client, Forbidden, NotFound

@@ -32,12 +32,12 @@ from captf_controllers.cli.retained_users import UserSearch
 from captf_controllers.cli.state_retained import Retained, find_retained
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.watching import ConfirmOptions, ask, poll_until
+from captf_controllers.contract.outputs import read_provider_ids
 from captf_controllers.identity.allowed import namespace_allowed
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.applied_values import find_applied_values
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.state.backups import fetch_backup, list_backups
-from captf_controllers.state.outputs import read_provider_ids
 from captf_controllers.state.parsing import State, StateUnreadable, assemble, parse_payload
 from captf_controllers.state.reader import read_state
 from captf_runtime.client import Client, Forbidden, NotFound

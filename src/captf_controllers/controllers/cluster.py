@@ -17,12 +17,12 @@ from captf_controllers.api.cluster import (
     TerraformClusterStatus,
 )
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
-from captf_controllers.inputs.contract import valid_endpoint
+from captf_controllers.contract.inputs import valid_endpoint
+from captf_controllers.contract.outputs import ClusterOutputs, OutputsResult
 from captf_controllers.json_paths import at
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.results import Results
 from captf_controllers.reconcile.scope import Adapter, Publication, Scope
-from captf_controllers.state.outputs import ClusterOutputs, OutputsResult
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.transitions import EventSpec
 from captf_runtime.objects import Object

@@ -1,6 +1,6 @@
 """Maps events between a pool and its members, and releases the members that no pool manages any longer.
 
-The pool's own reconcile does everything else (see `reconcile.pool`). It cannot release them, because a pool can be
+The pool's own reconcile does everything else (see `reconcile.members`). It cannot release them, because a pool can be
 deleted by force, and because the Machines of a retained pool are deleted only after the pool.
 """
 
@@ -14,8 +14,8 @@ from captf_controllers.api.annotations import MANAGED_BY
 from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE_POOL_MACHINE
 from captf_controllers.api.names import is_valid_object_name, label_value
 from captf_controllers.api.references import infrastructure_reference, pool_member_of
+from captf_controllers.capi.owners import owner_reference
 from captf_controllers.json_paths import optional_text_at
-from captf_controllers.observe.owners import owner_reference
 from captf_runtime.cache import Cache, Event
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.patches import remove_finalizer

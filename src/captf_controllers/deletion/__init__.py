@@ -1,5 +1,5 @@
 """Deletion of a TerraformCluster, TerraformMachine or TerraformMachinePool: destroy, hold, abandon, retain, cleanup.
 
-`decision` chooses the next step with pure functions over the facts that `captf_controllers.observe` gathers. `cleanup`
-deletes or retains the object's Secrets.
+`cause` finds out whether the deletion was requested, and `facts` collects what else is known. `decision` chooses the
+next step, and `waits` describes a held deletion. `cleanup` deletes or retains the object's Secrets.
 """

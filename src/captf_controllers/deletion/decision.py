@@ -20,13 +20,14 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal
 
+from captf_controllers.advice.recovery import Context
 from captf_controllers.api import causes, reasons
+from captf_controllers.deletion import waits
+from captf_controllers.deletion.facts import Facts
+from captf_controllers.deletion.waits import Wait
 from captf_controllers.jobs.blocker import Blocker
-from captf_controllers.observe import waits
-from captf_controllers.observe.evidence import DRAIN_BLOCKED, NO_CREDENTIALS, NO_INPUTS, TERMINATING, Facts
+from captf_controllers.observe.evidence import DRAIN_BLOCKED, NO_CREDENTIALS, NO_INPUTS, TERMINATING
 from captf_controllers.observe.holds import CheckedState, StateHold
-from captf_controllers.observe.recovery import Context
-from captf_controllers.observe.waits import Wait
 from captf_controllers.status.observation import Observation
 
 CleanupMode = Literal["destroyed", "no-state", "abandoned", "retained", "released"]

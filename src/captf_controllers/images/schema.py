@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from difflib import get_close_matches
 from typing import Any
 
-from captf_controllers.inputs.variables import shown_name
+from captf_controllers.contract.variables import shown_name
 from captf_controllers.runner.redaction import VARIABLE_PREFIX
 from captf_controllers.runner.terraform.diagnostics import JSON_FORMAT_HINT
 

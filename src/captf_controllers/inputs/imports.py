@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from captf_controllers.api.canonical import indented
 from captf_controllers.api.workspace import ResourceImport
-from captf_controllers.inputs.rendering import TAKES_OVER, Files
+from captf_controllers.contract.rendering import TAKES_OVER, Files
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.state.pushed import MODULE

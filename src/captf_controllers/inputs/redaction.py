@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 
 from captf_controllers.api.canonical import Json, canonical
-from captf_controllers.inputs.rendering import user_variables
-from captf_controllers.inputs.variables import Variables
+from captf_controllers.contract.rendering import user_variables
+from captf_controllers.contract.variables import Variables
 from captf_controllers.json_paths import at, json_object
 from captf_controllers.ledger.exports import exports_in
 from captf_controllers.ledger.model import Ledger

@@ -15,9 +15,9 @@ from captf_controllers.api import storage_keys
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.machine import MAX_ADDRESS_POOLS
-from captf_controllers.inputs.gate import Gate
 from captf_controllers.ipam.needs import Need, unavailable
 from captf_controllers.ipam.providers import is_cluster_scoped
+from captf_controllers.status.gate import Gate
 from captf_runtime.objects import Object, annotations_of, has_finalizer, namespace_of, uid_of
 
 if TYPE_CHECKING:  # `captf why` imports this module, and needs no informer.

@@ -10,11 +10,11 @@ import msgspec
 from captf_controllers.api import conditions as types
 from captf_controllers.api import labels, names, reasons
 from captf_controllers.api.machine import MAX_ADDRESS_POOLS, TerraformMachineSpec
-from captf_controllers.inputs.contract import ADDRESSES_INPUT
-from captf_controllers.inputs.gate import Gate
+from captf_controllers.contract.inputs import ADDRESSES_INPUT
 from captf_controllers.json_paths import at, optional_text_at
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.observe.evidence import Evidence
+from captf_controllers.status.gate import Gate
 from captf_runtime.objects import Object, is_deleting, labels_of
 
 

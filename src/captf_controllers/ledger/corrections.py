@@ -26,8 +26,8 @@ import msgspec
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.canonical import Json, canonical
 from captf_controllers.api.kinds import Role
-from captf_controllers.inputs.rendering import Files, user_variables, with_variables
-from captf_controllers.inputs.variables import Variables
+from captf_controllers.contract.rendering import Files, user_variables, with_variables
+from captf_controllers.contract.variables import Variables
 from captf_controllers.json_paths import at
 from captf_controllers.ledger.model import Ledger
 from captf_runtime.objects import Object, annotations_of, is_deleting, uid_of

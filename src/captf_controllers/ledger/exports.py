@@ -10,7 +10,7 @@ from typing import Final
 
 from captf_controllers.api.canonical import Json, JsonError, compact, parse
 from captf_controllers.api.hashes import exports_hash
-from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES
+from captf_controllers.contract.rendering import MAX_INPUTS_BYTES
 from captf_controllers.ledger.applied_values import last_run_inputs
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import ExportsChange, RunInputs

@@ -11,7 +11,7 @@ from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
 
-from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, Files
+from captf_controllers.contract.rendering import MAX_INPUTS_BYTES, Files
 from captf_controllers.ledger.encoding import encode_earlier
 from captf_controllers.ledger.marks import FailedCreations, StartedApply, StateVersion
 from captf_controllers.ledger.missing import MissingRecord

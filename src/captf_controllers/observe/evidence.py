@@ -1,7 +1,4 @@
-"""The evidence about one object, and the facts that decide its deletion. All functions are pure.
-
-`observer` fills an `Evidence` from the API server, and `gather_facts` converts it for `deletion.decision`.
-"""
+"""The evidence about one object, which `observer` reads from the API server. All functions are pure."""
 
 from __future__ import annotations
 
@@ -20,18 +17,18 @@ from captf_controllers.api.kinds import MUTABLE_KINDS, workload_kind
 from captf_controllers.api.labels import CLUSTER_NAME, RETAINED_FROM_UID
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import DeletionPolicy, WorkspaceSpec, WorkspaceStatus
+from captf_controllers.capi.node_health import node_became_ready
+from captf_controllers.capi.owners import Owners
 from captf_controllers.identity.credentials import REFUSALS
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.blocker import Blocker
-from captf_controllers.jobs.history import History, backoff_remaining
+from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.stuck import StopSignals
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.encoding import annotations_to_remove
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.observe.holds import CheckedState, StateHold, may_list_resources
-from captf_controllers.observe.node_health import is_machine_draining, node_became_ready, waiting_for_drain
-from captf_controllers.observe.owners import Owners
+from captf_controllers.observe.holds import StateHold
 from captf_controllers.observe.previous import FailedJob, read_previous
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.state.lock import Lock, LockKind
@@ -43,7 +40,6 @@ from captf_runtime.objects import (
     Object,
     annotations_of,
     creation_timestamp_of,
-    format_time,
     is_deleting,
     kind_name_of,
     labels_of,
@@ -114,42 +110,6 @@ def record_names(owner: Owner) -> tuple[str, str]:
     return names.durable_inputs_secret(owner.kind, owner.name), names.applied_inputs_secret(
         owner.kind, owner.name
     )
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Facts:
-    """The input of the deletion decision apart from the state, for an unpaused object without a running Job."""
-
-    subject: Subject
-    destroy_succeeded: bool = False
-    cluster_name: str = ""
-    dependents: Sequence[Dependent] = ()
-    #: The Cluster API owner exists and is not terminating, so it has not requested the deletion.
-    owner_is_live: bool = False
-    policy: DeletionPolicy = "Destroy"
-    adopt_retained: bool = False
-    abandon: str | None = None
-    restore: RestoreEvaluation = field(default_factory=RestoreEvaluation)
-    #: Set if a move, a restore or an uninstall may have caused the deletion.
-    side_effect: SideEffect | None = None
-    namespace_terminating: bool = False
-    #: Retain would leave a state, a backup or the inputs of a held object in a terminating namespace.
-    retain_loses_state: bool = False
-    #: Describes the drain of the Machine's Node, if the destroy must wait for it.
-    drain: str = ""
-    #: See `Ledger.failed_creations`.
-    failed_creations: Sequence[str] = ()
-    failed_destroy: FailedJob | None = None
-    #: The last destroy could not find resources, which may exist in another cloud account or region.
-    resources_missing: bool = False
-    #: The seconds until the next destroy may start, and the same point in time in RFC 3339 format.
-    destroy_backoff: float = 0.0
-    next_attempt: str = ""
-
-    @property
-    def abandon_requested(self) -> bool:
-        """True if the value of the abandon annotation is exactly the object's UID."""
-        return self.abandon == self.subject.uid
 
 
 @dataclass(kw_only=True)
@@ -263,7 +223,7 @@ class Evidence:
         """Return the facts about a deletion that can stop the object's active Job. The object is not paused."""
         if not self.deleting:
             return StopSignals()
-        failed = _failed_destroy(self.jobs, self.previous.failed_destroy, self.ineffective_destroy)
+        failed = find_failed_destroy(self.jobs, self.previous.failed_destroy, self.ineffective_destroy)
         return StopSignals(
             deleting=True,
             retain=policy == "Retain",
@@ -368,60 +328,7 @@ class Evidence:
         return self.owner.command("annotate", " ".join(f"{key}-" for key in removed))
 
 
-def checked_state(evidence: Evidence, hold: StateHold | None) -> CheckedState:
-    """Return the result of the state check. The state has been read, and `hold` is the result of `find_hold`."""
-    has_state = may_list_resources(evidence.state, evidence.lock)
-    return CheckedState(has_state=has_state, hold=hold, retained_by=evidence.retained_by)
-
-
-def gather_facts(evidence: Evidence, policy: DeletionPolicy, failed_limit: int) -> Facts:
-    """Build the facts of a deletion from the evidence. Pure."""
-    failures, has_state = evidence.jobs.failures("destroy"), may_list_resources(evidence.state, evidence.lock)
-    newest = evidence.jobs.newest("apply", "destroy")
-    due = evidence.jobs.retry_at("destroy", failed_limit)
-    # A state that a user pushed and that was never applied here is not destroyed. The user still has the file.
-    pushed = evidence.push_pending or (evidence.state is not None and evidence.state.pushed)
-    worth_keeping = not pushed and (has_state or (evidence.state_hold is not None and bool(evidence.secrets)))
-    return Facts(
-        subject=evidence.owner,
-        destroy_succeeded=evidence.destroy_succeeded,
-        cluster_name=evidence.cluster_name,
-        dependents=evidence.dependents or (),
-        owner_is_live=evidence.owners.owner is not None and not is_deleting(evidence.owners.owner),
-        policy="Retain" if pushed else policy,
-        adopt_retained=bool(evidence.spec.adopt_retained_state),
-        abandon=evidence.annotation(keys.ABANDON_INFRASTRUCTURE),
-        restore=evidence.restore,
-        side_effect=evidence.side_effect,
-        namespace_terminating=evidence.namespace_terminating,
-        retain_loses_state=evidence.namespace_terminating and worth_keeping,
-        failed_creations=evidence.ledger.failed_creations,
-        failed_destroy=_failed_destroy(
-            evidence.jobs, evidence.previous.failed_destroy, evidence.ineffective_destroy
-        ),
-        resources_missing=newest is not None and newest.op == "destroy" and newest.resources_missing,
-        drain=_unfinished_drain(evidence),
-        destroy_backoff=0.0
-        if evidence.edit_ends_backoff("destroy")
-        else backoff_remaining(failures, failed_limit, evidence.now),
-        next_attempt=format_time(due) if due else "",
-    )
-
-
-def _unfinished_drain(evidence: Evidence) -> str:
-    """Describe the drain or hook of the owning Machine that the deletion has overtaken, or return "".
-
-    Cluster API does not drain a Machine without a Cluster, and no destroy starts in a terminating namespace.
-    """
-    machine = evidence.owners.owner
-    if machine is None or not is_machine_draining(machine):
-        return ""
-    if evidence.owners.cluster is None or evidence.namespace_terminating:
-        return ""
-    return waiting_for_drain(machine)
-
-
-def _failed_destroy(jobs: History, recorded: FailedJob | None, ineffective: str) -> FailedJob | None:
+def find_failed_destroy(jobs: History, recorded: FailedJob | None, ineffective: str) -> FailedJob | None:
     """Return the last destroy Job if it failed. A destroy that was interrupted or never created does not count.
 
     `recorded` is the failure in the status. It has the error from the Job's pod, which is read only once.

@@ -12,9 +12,9 @@ from typing import Final
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.labels import CONTROL_PLANE
+from captf_controllers.capi.health_checks import DATA_DISKS, has_data_disks
+from captf_controllers.capi.node_health import has_failed_check, is_node_ready, node_name
 from captf_controllers.ledger.stored_inputs import RunInputs
-from captf_controllers.observe.health_checks import DATA_DISKS, has_data_disks
-from captf_controllers.observe.node_health import has_failed_check, is_node_ready, node_name
 from captf_runtime.objects import Object, annotations_of, is_deleting, labels_of
 
 #: The Machine has data disks, and its Node has joined.

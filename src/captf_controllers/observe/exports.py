@@ -5,12 +5,12 @@ from __future__ import annotations
 from captf_controllers.api.canonical import Json
 from captf_controllers.api.hashes import exports_hash
 from captf_controllers.inputs.exports import read_cluster_exports
-from captf_controllers.inputs.gate import Gate
 from captf_controllers.json_paths import mapping_at
 from captf_controllers.ledger.applied_values import find_applied_values
 from captf_controllers.ledger.corrections import wants_current_exports
 from captf_controllers.ledger.exports import exports_in
 from captf_controllers.observe.evidence import Evidence
+from captf_controllers.status.gate import Gate
 from captf_runtime.client.verbs import Verbs
 
 

@@ -9,10 +9,9 @@ import msgspec
 
 from captf_controllers.api.canonical import canonical
 from captf_controllers.api.workspace import Operation
+from captf_controllers.contract.rendering import user_variables
+from captf_controllers.contract.variables import merge_variables, source_refs
 from captf_controllers.inputs.build import Inputs
-from captf_controllers.inputs.gate import Gate
-from captf_controllers.inputs.rendering import user_variables
-from captf_controllers.inputs.variables import merge_variables, source_refs
 from captf_controllers.ledger import corrections
 from captf_controllers.ledger.access import Access, identity_key
 from captf_controllers.ledger.applied_values import find_applied_values
@@ -26,6 +25,7 @@ from captf_controllers.ledger.values import (
 from captf_controllers.observe.config import EffectiveConfig, situation_of
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.observe.exports import current_exports
+from captf_controllers.status.gate import Gate
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import CONFIG_MAP, SECRET

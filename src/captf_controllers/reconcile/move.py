@@ -12,8 +12,8 @@ from dataclasses import replace
 
 from captf_controllers import delays
 from captf_controllers.api.annotations import BLOCK_MOVE
+from captf_controllers.capi.terminating_machines import find_terminating_machine
 from captf_controllers.jobs.views import active_job, list_jobs
-from captf_controllers.observe.terminating_machines import find_terminating_machine
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_controllers.reconcile.state import record_inputs_hash_while_paused
 

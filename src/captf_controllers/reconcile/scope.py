@@ -16,6 +16,7 @@ import msgspec
 from captf_controllers.api.workspace import WorkspaceSpec
 from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.cache.seen_unpaused import SeenUnpaused
+from captf_controllers.contract.outputs import OutputFacts, OutputsResult, health_observation
 from captf_controllers.inputs.build import InputsRequest
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.leases import Leases
@@ -26,7 +27,6 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.results import Children, Results
-from captf_controllers.state.outputs import OutputFacts, OutputsResult, health_observation
 from captf_controllers.status.events import Events, EventType
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.transitions import EventSpec

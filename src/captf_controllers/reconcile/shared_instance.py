@@ -6,12 +6,12 @@ import heapq
 from contextlib import suppress
 
 from captf_controllers import delays
+from captf_controllers.advice.messages import NAMES_SHOWN
+from captf_controllers.advice.shared_instance import machines_sharing_instance, provider_id_of
 from captf_controllers.api import causes, reasons
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.observe.messages import NAMES_SHOWN
-from captf_controllers.observe.shared_instance import machines_sharing_instance, provider_id_of
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.state.missing import missing_in
 from captf_controllers.text import join_first

@@ -19,12 +19,12 @@ from captf_controllers.api.kinds import (
 )
 from captf_controllers.api.owner import Owner
 from captf_controllers.cache.reads import CacheReader
+from captf_controllers.capi.node_health import is_node_down, is_node_ready
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.json_paths import at
 from captf_controllers.ledger.storage import applied_settings, witnessed_values
 from captf_controllers.ledger.stored_inputs import AccountGroup, RunInputs, WitnessedValues
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.observe.node_health import is_node_down, is_node_ready
 from captf_controllers.observe.run_requests import refresh_is_awaited
 from captf_controllers.verification.account_groups import oldest_group
 from captf_controllers.verification.fingerprints import source_of, with_environment

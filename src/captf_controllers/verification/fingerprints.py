@@ -14,7 +14,7 @@ from typing import Final
 
 from captf_controllers.api.canonical import Json, canonical
 from captf_controllers.api.kinds import Role
-from captf_controllers.inputs.contract import contract_inputs
+from captf_controllers.contract.inputs import contract_inputs
 from captf_controllers.ledger.applied_values import last_run_inputs
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs, WitnessedValues

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
-from captf_controllers.observe.node_health import is_node_ready
+from captf_controllers.capi.node_health import is_node_ready
 from captf_controllers.runner.plan.missing import ALL_RESOURCES, History, MissingResource, resource_id
 from captf_controllers.state.reader import read_addresses
 from captf_controllers.verification.job_facts import JobFacts

@@ -12,7 +12,7 @@ from typing import Final
 import msgspec
 
 from captf_controllers.api.canonical import MAX_INPUT_DEPTH
-from captf_controllers.inputs.variables import NAME_PATTERN
+from captf_controllers.contract.variables import NAME_PATTERN
 from captf_controllers.webhooks.policy import invalid
 from captf_controllers.webhooks.templates import MAX_ANNOTATIONS_BYTES
 from captf_runtime.client.nesting import is_deep

@@ -1,6 +1,6 @@
 """Warns if the cluster autoscaler can erase the data disks of the MachineDeployment of a new MachineHealthCheck.
 
-A cluster template creates the check last, so the deployment and its template exist by then. `observe.vms_class` has the
+A cluster template creates the check last, so the deployment and its template exist by then. `capi.vms_class` has the
 same warning for the groups of a topology.
 """
 
@@ -9,8 +9,8 @@ from __future__ import annotations
 from captf_controllers.api.kinds import GROUP, MACHINE_DEPLOYMENT, TERRAFORM_MACHINE_TEMPLATE
 from captf_controllers.api.labels import DEPLOYMENT_NAME
 from captf_controllers.api.names import is_valid_object_name
+from captf_controllers.capi.health_checks import autoscaler_warning, has_data_disks
 from captf_controllers.json_paths import at, text_at
-from captf_controllers.observe.health_checks import autoscaler_warning, has_data_disks
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import Object
 

@@ -12,7 +12,7 @@ from captf_controllers.api.canonical import MAX_INPUT_DEPTH, without_nulls
 from captf_controllers.api.images import is_image_reference
 from captf_controllers.api.kinds import Role
 from captf_controllers.api.workspace import DEFAULT_ACTIVE_DEADLINE_SECONDS, DEFAULT_LOCK_TIMEOUT_SECONDS
-from captf_controllers.inputs.variables import variable_name_problem
+from captf_controllers.contract.variables import variable_name_problem
 from captf_controllers.jobs.policy import is_reserved_env
 from captf_controllers.jobs.security import unsafe_container_settings, unsafe_pod_settings
 from captf_controllers.json_paths import at

@@ -41,8 +41,8 @@ from captf_controllers.authoring.building.verification import verify
 from captf_controllers.authoring.checking.static_values import source_variables
 from captf_controllers.authoring.reading.source import read_module
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.inputs.contract import CONTRACT_INPUTS
-from captf_controllers.inputs.rendering import render
+from captf_controllers.contract.inputs import CONTRACT_INPUTS
+from captf_controllers.contract.rendering import render
 from captf_runtime.testing.programs import require
 
 TOY = "example.com/a/toy"

@@ -11,7 +11,7 @@ from tests.support.modules import build, captf_module, git_source, image_config,
 from tests.system.module_image import ModuleImage
 
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.inputs.contract import CONTRACT_INPUTS
+from captf_controllers.contract.inputs import CONTRACT_INPUTS
 
 EXISTING = {
     "variables.tf": """

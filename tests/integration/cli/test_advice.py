@@ -15,11 +15,11 @@ from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
 from tests.support.situations import DELETIONS, LIVE, paused_deletion
 
+from captf_controllers.advice import recovery
+from captf_controllers.advice.catalog import CATALOG
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.reasons import REASONS
 from captf_controllers.cli.why.explanation import explain
-from captf_controllers.observe import recovery
-from captf_controllers.observe.advice import CATALOG
 from captf_controllers.state.parsing import MAX_STATE_BYTES
 from captf_controllers.status.observation import Observation
 from captf_runtime.testing.faults import Match, forbidden

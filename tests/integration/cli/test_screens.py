@@ -13,11 +13,11 @@ from tests.support.deletion_case import Case
 from tests.support.environment import TEAM, Harness
 from tests.support.situations import DELETIONS, LIVE
 
+from captf_controllers.advice.classification import Classification, classify
 from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_controllers.cli.screens import canvas, top
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.why import layout
-from captf_controllers.observe.classification import Classification, classify
 from captf_runtime.objects import EVENTS_V1, JOB, format_micro_time, name_of
 from captf_runtime.testing.faults import Match, forbidden
 

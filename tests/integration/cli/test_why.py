@@ -13,6 +13,8 @@ from tests.support.environment import IDENTITY, TEAM, secret
 from tests.support.situations import DELETIONS, LIVE, LOCK_HOLDER, dependents, disallow_namespace
 from tests.support.steps import Scenario, delays, do, given, inject, reconcile, run_steps
 
+from captf_controllers.advice.catalog import options_for
+from captf_controllers.advice.recovery import context_of
 from captf_controllers.api import reasons
 from captf_controllers.api.annotations import RETRY_REQUESTED_AT
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_PLAN
@@ -21,9 +23,7 @@ from captf_controllers.cli.connection import connect
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.findings import next_step
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start
-from captf_controllers.observe.advice import options_for
-from captf_controllers.observe.recovery import context_of
-from captf_controllers.observe.waits import Wait
+from captf_controllers.deletion.waits import Wait
 from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import EVENTS_V1, LEASE, POD, SECRET, format_time, labels_of, name_of
 from captf_runtime.testing.faults import Match, forbidden

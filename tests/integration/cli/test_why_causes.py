@@ -11,7 +11,7 @@ from tests.support.deletion_case import Case
 from tests.support.environment import KINDS, TEAM
 from tests.support.steps import do, given, inject, reconcile, run_steps
 
-from captf_controllers.observe.classification import classify
+from captf_controllers.advice.classification import classify
 from captf_controllers.reconcile import rejected_requests
 from captf_controllers.runner.report.document import RENAMED
 from captf_controllers.status.rejections import safe_message

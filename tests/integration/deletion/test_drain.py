@@ -11,7 +11,7 @@ from tests.support.pool_machines import MemberPool
 from tests.support.steps import Step, check, delays, do, reconcile, run_steps
 
 from captf_controllers.api.kinds import CLUSTER, MACHINE
-from captf_controllers.observe.node_health import is_machine_drained, trim_machine, waiting_for_drain
+from captf_controllers.capi.node_health import is_machine_drained, trim_machine, waiting_for_drain
 from captf_runtime.objects import CUSTOM_RESOURCE_DEFINITION, name_of
 
 

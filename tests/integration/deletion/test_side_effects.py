@@ -28,7 +28,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_PLAN,
 )
 from captf_controllers.cli.rescue import Rescue
-from captf_controllers.observe.crds import read_crd
+from captf_controllers.deletion.crds import read_crd
 from captf_runtime.objects import (
     CUSTOM_RESOURCE_DEFINITION,
     NAMESPACE,

@@ -9,7 +9,7 @@ from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case, arguments_of
 from tests.support.environment import TEAM
 
-from captf_controllers.observe.classification import classify
+from captf_controllers.advice.classification import classify
 from captf_controllers.runner.flags import Settings, UsageError, parse_run
 from captf_runtime.objects import JOB, POD, name_of
 

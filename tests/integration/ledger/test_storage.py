@@ -12,7 +12,7 @@ from tests.support.deletion_case import Case
 from tests.support.environment import DIGEST, IMAGE, TEAM, Harness, secret
 
 from captf_controllers.api.owner import Owner
-from captf_controllers.inputs.rendering import MAX_INPUTS_BYTES, Files
+from captf_controllers.contract.rendering import MAX_INPUTS_BYTES, Files
 from captf_controllers.ledger import storage, transitions
 from captf_controllers.ledger.applied_values import find_applied_values
 from captf_controllers.ledger.encoding import EXPORTS_FILE, decode_durable

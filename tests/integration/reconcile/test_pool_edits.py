@@ -13,11 +13,11 @@ from tests.support.pool_machines import MEMBER, NAME, POOL
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.canonical import canonical
 from captf_controllers.api.owner import Owner
+from captf_controllers.capi.node_health import is_node_ready
 from captf_controllers.jobs.views import fingerprint
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.observe.node_health import is_node_ready
-from captf_controllers.reconcile.pool.module_hashes import attempt_hash
+from captf_controllers.pool.module_hashes import attempt_hash
 from captf_runtime.objects import SECRET, annotations_of, is_deleting
 
 REPLICAS = 2

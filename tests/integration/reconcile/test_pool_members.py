@@ -11,8 +11,8 @@ from tests.support.pool_machines import MEMBER, NAME, POOL, MemberPool, pool_out
 
 from captf_controllers.api import names
 from captf_controllers.api.kinds import CLUSTER, MACHINE, MACHINE_POOL
+from captf_controllers.capi.node_health import has_failed_check
 from captf_controllers.controllers.pool_machine import release_member
-from captf_controllers.observe.node_health import has_failed_check
 from captf_controllers.state.protection import discard
 from captf_runtime.client.errors import Invalid, NamespaceTerminating
 from captf_runtime.objects import CUSTOM_RESOURCE_DEFINITION, NAMESPACE, is_deleting, uid_of

@@ -10,8 +10,8 @@ from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
 from tests.support.steps import do, inject, run_steps
 
+from captf_controllers.advice.classification import classify
 from captf_controllers.api import names
-from captf_controllers.observe.classification import classify
 from captf_runtime.objects import CONFIG_MAP, LEASE
 
 Change = Callable[[Case], object]

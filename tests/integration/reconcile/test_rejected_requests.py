@@ -6,10 +6,10 @@ import pytest
 from tests.support.deletion_case import Case
 from tests.support.steps import check, do, given, inject, reconcile, run_steps
 
+from captf_controllers.advice.classification import classify
 from captf_controllers.api import names
 from captf_controllers.controllers.setup import RETRY_LIMITS
 from captf_controllers.jobs.views import view_job
-from captf_controllers.observe.classification import classify
 from captf_controllers.status.rejections import safe_message
 from captf_runtime.client import ApiError
 from captf_runtime.objects import JOB, name_of, namespace_of

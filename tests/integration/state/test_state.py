@@ -19,8 +19,8 @@ from tests.support.state_secrets import chunks_of, document, payload, secret, st
 from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.owner import Owner
+from captf_controllers.deletion.kept import state_chunks
 from captf_controllers.ledger.status_copies import restore_has_run
-from captf_controllers.observe.kept import state_chunks
 from captf_controllers.state.adoption import Writer, adopt, hash_to_record
 from captf_controllers.state.backups import (
     BackupOutcome,

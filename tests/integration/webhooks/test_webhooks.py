@@ -39,9 +39,9 @@ from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_PLAN
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY as IDENTITY
 from captf_controllers.api.labels import CLUSTER_NAME, RUNNER
+from captf_controllers.capi.node_health import trim_machine
 from captf_controllers.jobs.own_cluster import CONTROL_PLANE_ROLE
 from captf_controllers.ledger.marks import START_FRESH
-from captf_controllers.observe.node_health import trim_machine
 from captf_controllers.rbac.runner_access import ensure_runner_access
 from captf_controllers.webhooks import own_cluster, validators
 from captf_controllers.webhooks.configuration import DRAINED, TIMEOUT_SECONDS, webhook_configuration

@@ -15,7 +15,7 @@ from tests.support.paths import REPOSITORY
 from captf_controllers.authoring.checking.findings import Rule
 from captf_controllers.authoring.reading.source import MAX_LOCALS_CHAIN
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.inputs.contract import CONTRACT_INPUTS
+from captf_controllers.contract.inputs import CONTRACT_INPUTS
 
 EXAMPLES = REPOSITORY / "examples" / "modules"
 MACHINE = (EXAMPLES / "machine" / "main.tf").read_text()

@@ -6,9 +6,9 @@ import shlex
 
 import pytest
 
-from captf_controllers.observe import recovery
-from captf_controllers.observe.advice import CATALOG
-from captf_controllers.observe.recovery import Option, RecoveryOption
+from captf_controllers.advice import recovery
+from captf_controllers.advice.catalog import CATALOG
+from captf_controllers.advice.recovery import Option, RecoveryOption
 
 OPTIONS = {one for advice in CATALOG.values() for one in (*advice.options, advice.procedure) if one}
 OPTIONS |= {one.in_text for one in OPTIONS if one.in_text}

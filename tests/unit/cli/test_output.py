@@ -9,10 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from captf_controllers.advice.recovery import RecoveryOption
 from captf_controllers.cli.output_types import type_expression
 from captf_controllers.cli.why.diagnosis import Diagnosis, Finding, age, as_json
 from captf_controllers.cli.why.layout import as_text
-from captf_controllers.observe.recovery import RecoveryOption
 
 NOW = datetime(2026, 9, 25, 12, 0, tzinfo=UTC)
 

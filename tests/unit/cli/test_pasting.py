@@ -6,11 +6,11 @@ from datetime import UTC, datetime
 
 import pytest
 
+from captf_controllers.advice.recovery import RecoveryOption
 from captf_controllers.cli import pasting
 from captf_controllers.cli.captf import main
 from captf_controllers.cli.why.diagnosis import Diagnosis, Finding
 from captf_controllers.cli.why.layout import as_text
-from captf_controllers.observe.recovery import RecoveryOption
 
 
 @pytest.fixture

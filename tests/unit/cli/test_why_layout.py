@@ -8,11 +8,11 @@ from datetime import UTC, datetime
 
 import pytest
 
+from captf_controllers.advice.catalog import CATALOG, USER_ACTS
+from captf_controllers.advice.recovery import PLACEHOLDERS, Option, RecoveryOption
 from captf_controllers.cli.why import layout
 from captf_controllers.cli.why.diagnosis import Diagnosis, Finding, as_json
-from captf_controllers.observe.advice import CATALOG, USER_ACTS
-from captf_controllers.observe.recovery import PLACEHOLDERS, Option, RecoveryOption
-from captf_controllers.observe.waits import HELD_PREFIX
+from captf_controllers.deletion.waits import HELD_PREFIX
 
 ASKS = RecoveryOption("retain it", ("kubectl patch a",), interactive="captf retain tfm m1 -n a")
 PLAIN = RecoveryOption("retry", ("captf retry tfm m1 -n a",))

@@ -8,7 +8,7 @@ import pytest
 
 from captf_controllers.api import names
 from captf_controllers.api.owner import Owner
-from captf_controllers.inputs.rendering import Files
+from captf_controllers.contract.rendering import Files
 from captf_controllers.ledger.marks import Marks, StartedApply
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import StoredInputs

@@ -7,15 +7,16 @@ from typing import Any, cast
 
 import pytest
 
+from captf_controllers.advice import messages
 from captf_controllers.api.reasons import SIDE_EFFECTS
 from captf_controllers.deletion import decision
 from captf_controllers.deletion.decision import Cleanup, Start, Step
+from captf_controllers.deletion.facts import Facts
+from captf_controllers.deletion.waits import Wait
 from captf_controllers.jobs.blocker import Blocker
-from captf_controllers.observe import messages
 from captf_controllers.observe.evidence import (
     TERMINATING,
     Dependent,
-    Facts,
     Subject,
     credentials_blocker,
     missing_inputs_blocker,
@@ -23,7 +24,6 @@ from captf_controllers.observe.evidence import (
 from captf_controllers.observe.holds import CheckedState, StateHold
 from captf_controllers.observe.previous import FailedJob
 from captf_controllers.observe.side_effects import SideEffect
-from captf_controllers.observe.waits import Wait
 from captf_controllers.state.restore import RestoreEvaluation, RestoreRequest
 from captf_controllers.status.conditions import MAX_NOTE_BYTES
 from captf_controllers.status.observation import Observation

@@ -15,17 +15,19 @@ from tests.support.examples import examples
 from tests.support.strategies import builds_all
 from tests.unit.deletion.test_decision import FAILED, STARTABLE, Situation, decide
 
+from captf_controllers.advice.catalog import options_for
+from captf_controllers.advice.recovery import context_of
 from captf_controllers.api.causes import AWAITING_RESCUE
 from captf_controllers.api.reasons import SIDE_EFFECTS
+from captf_controllers.contract.rendering import Files
 from captf_controllers.deletion import decision
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step
-from captf_controllers.inputs.rendering import Files
+from captf_controllers.deletion.waits import Wait
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import DurableInputs
 from captf_controllers.ledger.unfinished import Progress
-from captf_controllers.observe.advice import options_for
 from captf_controllers.observe.evidence import (
     NO_CREDENTIALS,
     NO_INPUTS,
@@ -36,9 +38,7 @@ from captf_controllers.observe.evidence import (
     credentials_blocker,
 )
 from captf_controllers.observe.holds import StateHold, may_list_resources, present_state
-from captf_controllers.observe.recovery import context_of
 from captf_controllers.observe.side_effects import MoveEvidence, SideEffect, is_left_behind
-from captf_controllers.observe.waits import Wait
 from captf_controllers.reconcile import next_job as live
 from captf_controllers.state.parsing import State
 from captf_controllers.state.restore import RestoreEvaluation

@@ -6,11 +6,12 @@ from datetime import UTC, datetime
 
 import pytest
 
+from captf_controllers.advice.catalog import advice_for
 from captf_controllers.api.workspace import ConditionFacts, WorkspaceStatus
+from captf_controllers.deletion import waits
+from captf_controllers.deletion.facts import Facts
 from captf_controllers.jobs.blocker import Blocker
-from captf_controllers.observe import waits
-from captf_controllers.observe.advice import advice_for
-from captf_controllers.observe.evidence import Facts, Subject
+from captf_controllers.observe.evidence import Subject
 from captf_controllers.status.conditions import Conditions
 from captf_controllers.status.observation import Observations, facts_to_store, stored_observations
 

@@ -8,9 +8,9 @@ import pytest
 from tests.support.paths import REPOSITORY
 
 from captf_controllers.api.kinds import Role
-from captf_controllers.inputs.contract import CONTRACT_INPUTS, CONTRACT_OUTPUTS
-from captf_controllers.inputs.variables import META_ARGUMENTS
-from captf_controllers.state.outputs import HEALTH_STATES
+from captf_controllers.contract.inputs import CONTRACT_INPUTS, CONTRACT_OUTPUTS
+from captf_controllers.contract.outputs import HEALTH_STATES
+from captf_controllers.contract.variables import META_ARGUMENTS
 
 PAGE = (REPOSITORY / "docs" / "module-contract.md").read_text()
 ROLES: tuple[Role, ...] = ("cluster", "machine", "machinepool")

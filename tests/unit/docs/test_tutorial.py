@@ -12,7 +12,7 @@ from tests.e2e.tutorial import COMMANDS, KEY, tutorial_objects
 from tests.support.paths import REPOSITORY
 from tests.support.runbooks import runbooks_of
 
-from captf_controllers.observe.vms_class import cluster_warnings
+from captf_controllers.capi.vms_class import cluster_warnings
 
 
 @pytest.mark.parametrize("role", ["cluster", "machine"])

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from captf_controllers.api.owner import Owner
-from captf_controllers.inputs.contract import contract_inputs
-from captf_controllers.inputs.rendering import render, user_variables
-from captf_controllers.inputs.variables import Variables
+from captf_controllers.contract.inputs import contract_inputs
+from captf_controllers.contract.rendering import render, user_variables
+from captf_controllers.contract.variables import Variables
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.corrections import Corrections, corrected_files, find_corrections, new_baseline
 from captf_controllers.ledger.model import Ledger

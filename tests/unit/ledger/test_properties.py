@@ -19,7 +19,7 @@ from hypothesis import strategies as st
 from captf_controllers.api import ledger_keys, names
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import IdentityRef
-from captf_controllers.inputs.rendering import Files
+from captf_controllers.contract.rendering import Files
 from captf_controllers.ledger import storage, transitions
 from captf_controllers.ledger.access import Access, JobEnvironment
 from captf_controllers.ledger.model import EverApplied, Ledger

@@ -9,7 +9,7 @@ import pytest
 from captf_controllers.api import annotations, names
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import IdentityRef
-from captf_controllers.inputs.rendering import Files
+from captf_controllers.contract.rendering import Files
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.access import Access, JobEnvironment
 from captf_controllers.ledger.model import Ledger

@@ -11,7 +11,7 @@ from tests.support.paths import REPOSITORY
 from tests.system.module_image import contract_inputs
 
 from captf_controllers.authoring.reading.source import read_module
-from captf_controllers.inputs.rendering import BACKEND_ONLY, Files, render
+from captf_controllers.contract.rendering import BACKEND_ONLY, Files, render
 from captf_controllers.runner.redaction import Redactor, add_credential
 from captf_controllers.runner.terraform.credential_variables import set_variables
 from captf_controllers.runner.terraform.declarations import declared_variables

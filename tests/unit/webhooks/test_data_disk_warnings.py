@@ -10,7 +10,7 @@ from tests.unit.webhooks.test_vms_class_warnings import cluster, overrides
 
 from captf_controllers.api.annotations import AUTOSCALER_MAX_SIZE, AUTOSCALER_MIN_SIZE
 from captf_controllers.api.kinds import MACHINE_HEALTH_CHECK
-from captf_controllers.observe.vms_class import autoscaler_warnings
+from captf_controllers.capi.vms_class import autoscaler_warnings
 from captf_controllers.webhooks.health_check import health_check_warnings
 from captf_runtime.objects import Kind, Object, name_of
 

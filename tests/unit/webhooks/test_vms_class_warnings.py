@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import pytest
 
-from captf_controllers.observe.vms_class import cluster_warnings
+from captf_controllers.capi.vms_class import cluster_warnings
 from captf_runtime.objects import Object
 
 POOL = [{"name": "nodes"}]

@@ -19,9 +19,9 @@ from captf_controllers.authoring.reading.constraints import user_variables
 from captf_controllers.authoring.reading.source import Module, is_inside, is_local, references
 from captf_controllers.authoring.reading.syntax import Node
 from captf_controllers.authoring.runtime import Runtime
-from captf_controllers.inputs.contract import OPTIONAL_INPUTS, contract_inputs
-from captf_controllers.inputs.rendering import MAIN_FILE, MODULE_SOURCE, render
-from captf_controllers.inputs.variables import variable_name_problem
+from captf_controllers.contract.inputs import OPTIONAL_INPUTS, contract_inputs
+from captf_controllers.contract.rendering import MAIN_FILE, MODULE_SOURCE, render
+from captf_controllers.contract.variables import variable_name_problem
 from captf_controllers.runner.terraform.working_files import copy_working_files
 
 

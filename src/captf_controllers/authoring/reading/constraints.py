@@ -8,7 +8,7 @@ from typing import Any
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring.reading.source import Module
 from captf_controllers.authoring.reading.syntax import Node, parse_expression
-from captf_controllers.inputs.variables import variable_name_problem
+from captf_controllers.contract.variables import variable_name_problem
 
 _SCHEMA_TYPES = {"string": "string", "number": "number", "bool": "boolean"}
 _KINDS = {

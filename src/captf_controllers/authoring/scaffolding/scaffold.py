@@ -16,7 +16,7 @@ from captf_controllers.authoring.formatting import format_block, format_file
 from captf_controllers.authoring.reading.syntax import Node
 from captf_controllers.authoring.scaffolding.cloud_init import CLOUD_INIT_FILE, cloud_init_file
 from captf_controllers.authoring.wrapping.wrapper import Draft, WrapOptions, draft_wrapper
-from captf_controllers.inputs.contract import (
+from captf_controllers.contract.inputs import (
     ADDRESSES_INPUT,
     CONTRACT_INPUTS,
     MEMBERS_INPUT,
@@ -24,7 +24,7 @@ from captf_controllers.inputs.contract import (
     InputVariable,
     contract_inputs,
 )
-from captf_controllers.inputs.variables import RESERVED_PREFIX
+from captf_controllers.contract.variables import RESERVED_PREFIX
 
 _DECLARATION = re.compile(r'^variable "(.+)" \{$', re.MULTILINE)
 _PLACEHOLDER = """\

@@ -10,7 +10,7 @@ from captf_controllers.api.kinds import IP_ADDRESS, IP_ADDRESS_CLAIM
 from captf_controllers.api.machine import MAX_ADDRESS_POOLS
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.reading.source import Module
-from captf_controllers.inputs.contract import ADDRESSES_INPUT
+from captf_controllers.contract.inputs import ADDRESSES_INPUT
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import Object
 

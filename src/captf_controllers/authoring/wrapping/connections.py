@@ -15,8 +15,8 @@ from captf_controllers.authoring.reading.constraints import parse_type
 from captf_controllers.authoring.reading.source import Module, references
 from captf_controllers.authoring.reading.syntax import parse_native
 from captf_controllers.authoring.wrapping.tags import why_no_tags_can_be_added
-from captf_controllers.inputs.contract import InputVariable
-from captf_controllers.inputs.variables import variable_name_problem
+from captf_controllers.contract.inputs import InputVariable
+from captf_controllers.contract.variables import variable_name_problem
 
 # Azure and OpenStack forbid a slash in the name of a tag, and Google Cloud and OCI also forbid a dot.
 _PORTABLE_TAGS = '{ for name, value in var.captf_tags : replace(name, "/[./]/", "_") => value }'

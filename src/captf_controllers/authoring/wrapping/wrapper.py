@@ -24,7 +24,7 @@ from captf_controllers.authoring.wrapping.connections import Choices, connect
 from captf_controllers.authoring.wrapping.differences import differences
 from captf_controllers.authoring.wrapping.edits import needed_edits, wrapper_scopes
 from captf_controllers.authoring.wrapping.values import automatic_files, load_values, manifest, secret_names
-from captf_controllers.inputs.contract import InputVariable
+from captf_controllers.contract.inputs import InputVariable
 from captf_controllers.runner.terraform.working_files import MARKER_FILE
 from captf_runtime.objects import Object
 

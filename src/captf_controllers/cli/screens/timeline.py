@@ -15,6 +15,7 @@ from typing import Any, Final, Literal, NamedTuple
 
 import msgspec
 
+from captf_controllers.advice.classification import Classification, classify
 from captf_controllers.api import reasons, storage_keys
 from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_controllers.approvals.plans import PlanView, owned_plans
@@ -25,7 +26,6 @@ from captf_controllers.cli.target import Target
 from captf_controllers.cli.why.diagnosis import age
 from captf_controllers.jobs.outcomes import outcome_from_annotations
 from captf_controllers.jobs.views import JobView, owner_selector, view_job
-from captf_controllers.observe.classification import Classification, classify
 from captf_runtime.client.errors import Forbidden
 from captf_runtime.objects import EVENTS_V1, JOB, Kind, Object, format_time, parse_time, uid_of
 

@@ -19,6 +19,15 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 import click
 import msgspec
 
+from captf_controllers.advice.classification import (
+    URGENCY,
+    Classification,
+    State,
+    classify,
+    classify_machine,
+    machine_name,
+    with_machine,
+)
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import MACHINE, WORKLOAD_KINDS
 from captf_controllers.cli.connection import Connection
@@ -40,15 +49,6 @@ from captf_controllers.cli.screens.keyboard import has_keyboard, wait_for_key
 from captf_controllers.cli.state_retained import retained_secrets
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.why.diagnosis import age
-from captf_controllers.observe.classification import (
-    URGENCY,
-    Classification,
-    State,
-    classify,
-    classify_machine,
-    machine_name,
-    with_machine,
-)
 from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import Kind, Object, format_time, labels_of, name_of, namespace_of
 

@@ -6,6 +6,8 @@ from datetime import datetime, timedelta
 
 from msgspec.structs import replace
 
+from captf_controllers.advice import messages
+from captf_controllers.advice.recovery import RecoveryOption
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
 from captf_controllers.api import labels, names, reasons
@@ -15,8 +17,6 @@ from captf_controllers.cli.why.diagnosis import Finding
 from captf_controllers.cli.why.explanation import explain, observed
 from captf_controllers.jobs.stranded import StrandedPod
 from captf_controllers.jobs.views import JobView
-from captf_controllers.observe import messages
-from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.status.conditions import sentence
 from captf_controllers.status.observation import Observation
 from captf_runtime.objects import deletion_timestamp_of, format_time, generation_of, labels_of, parse_time

@@ -9,17 +9,17 @@ from collections import Counter
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
+from captf_controllers.advice.classification import Classification, classify, classify_machine, machine_name
+from captf_controllers.advice.recovery import RecoveryOption
 from captf_controllers.api import conditions as types
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
+from captf_controllers.capi.node_health import owner_condition
 from captf_controllers.cli.connection import one_line
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.diagnosis import Finding
 from captf_controllers.cli.why.first_boot import manual_replacement
 from captf_controllers.cli.why.network_plugin import missing_network_plugin
-from captf_controllers.observe.classification import Classification, classify, classify_machine, machine_name
-from captf_controllers.observe.node_health import owner_condition
-from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.status.conditions import clamp, legible
 from captf_runtime.objects import Kind, Object, labels_of, name_of
 

@@ -6,15 +6,15 @@ import shlex
 from collections.abc import Iterator
 from typing import Final
 
+from captf_controllers.advice.ended_vms import is_control_plane_machine
+from captf_controllers.advice.recovery import RecoveryOption
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.api.labels import CONTROL_PLANE
+from captf_controllers.capi.machine_problems import component_failure, failed_pods, has_unhealthy_member
+from captf_controllers.capi.node_health import is_node_ready, node_name, silent_node
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.diagnosis import Finding
 from captf_controllers.cli.why.first_boot import may_hold_cluster_data
-from captf_controllers.observe.ended_vms import is_control_plane_machine
-from captf_controllers.observe.machine_problems import component_failure, failed_pods, has_unhealthy_member
-from captf_controllers.observe.node_health import is_node_ready, node_name, silent_node
-from captf_controllers.observe.recovery import RecoveryOption
 from captf_runtime.objects import Object, is_deleting, labels_of, name_of
 
 _RECOVERIES: Final = (

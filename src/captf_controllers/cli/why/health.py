@@ -8,6 +8,7 @@ from functools import cache
 
 from msgspec.structs import replace
 
+from captf_controllers.advice.shared_instance import machines_sharing_instance, shared_instance_message
 from captf_controllers.api import causes, labels, names, reasons
 from captf_controllers.api import conditions as types
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
@@ -16,7 +17,6 @@ from captf_controllers.cli.why.diagnosis import Finding, when
 from captf_controllers.cli.why.explanation import explain, observed
 from captf_controllers.ipam.sharing import INDEXES, shared_addresses
 from captf_controllers.jobs.operations import BACKGROUND
-from captf_controllers.observe.shared_instance import machines_sharing_instance, shared_instance_message
 from captf_controllers.status.conditions import job_message
 from captf_controllers.status.observation import Observation
 from captf_runtime.client.errors import Forbidden, NotFound

@@ -7,13 +7,13 @@ import shutil
 from collections.abc import Iterator
 from datetime import datetime, timedelta
 
+from captf_controllers.advice.catalog import USER_ACTS
+from captf_controllers.advice.recovery import RecoveryOption
 from captf_controllers.cli.connection import one_line
 from captf_controllers.cli.pasting import pasteable_command, pasteable_text
 from captf_controllers.cli.screens.canvas import on_terminal, wrap
 from captf_controllers.cli.why.diagnosis import Diagnosis, Finding, age, when
-from captf_controllers.observe.advice import USER_ACTS
-from captf_controllers.observe.recovery import RecoveryOption
-from captf_controllers.observe.waits import HELD_PREFIX
+from captf_controllers.deletion.waits import HELD_PREFIX
 from captf_controllers.text import printable
 from captf_runtime.objects import format_time
 

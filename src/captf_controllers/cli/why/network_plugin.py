@@ -10,11 +10,11 @@ from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from typing import Final
 
+from captf_controllers.advice.recovery import RecoveryOption
+from captf_controllers.capi.node_health import node_name, owner_condition, unhealthy_node
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.diagnosis import Finding
 from captf_controllers.json_paths import at, list_at, text_at
-from captf_controllers.observe.node_health import node_name, owner_condition, unhealthy_node
-from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.status.conditions import legible
 from captf_controllers.text import join_limited
 from captf_runtime.client.errors import Forbidden, NotFound

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from captf_controllers.advice.recovery import RecoveryOption
 from captf_controllers.api.annotations import SKIP_DRAIN, SKIP_VOLUME_DETACH
 from captf_controllers.api.commands import kubectl
 from captf_controllers.api.drain import ATTACHED_VOLUMES_RISK, WAITING_FOR_VOLUME_DETACH
 from captf_controllers.api.kinds import MACHINE, OWNER_KINDS
 from captf_controllers.api.labels import CONTROL_PLANE
+from captf_controllers.capi.machine_problems import deletion_hooks, deletion_progress
+from captf_controllers.capi.node_health import owner_condition
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.control_plane import is_only_control_plane_machine
 from captf_controllers.cli.why.diagnosis import Finding
-from captf_controllers.observe.machine_problems import deletion_hooks, deletion_progress
-from captf_controllers.observe.node_health import owner_condition
-from captf_controllers.observe.recovery import RecoveryOption
 from captf_runtime.objects import (
     Object,
     annotations_of,

@@ -9,8 +9,17 @@ import shlex
 from collections.abc import Iterator
 from datetime import datetime
 
+from captf_controllers.advice.recovery import RecoveryOption
 from captf_controllers.api.conditions import FALSE, TRUE
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_MACHINE
+from captf_controllers.capi.machine_problems import kubelet_mismatch, provisioned_at
+from captf_controllers.capi.node_health import (
+    CONNECTION_DOWN,
+    UnhealthyNode,
+    node_name,
+    owner_condition,
+    unhealthy_node,
+)
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.control_plane import component_findings, is_irreplaceable
 from captf_controllers.cli.why.diagnosis import Finding, when
@@ -19,15 +28,6 @@ from captf_controllers.cli.why.network_plugin import missing_network_plugin
 from captf_controllers.cli.why.owner_deletion import owner_deleting
 from captf_controllers.json_paths import mapping_at
 from captf_controllers.observe.exemptions import is_exempt
-from captf_controllers.observe.machine_problems import kubelet_mismatch, provisioned_at
-from captf_controllers.observe.node_health import (
-    CONNECTION_DOWN,
-    UnhealthyNode,
-    node_name,
-    owner_condition,
-    unhealthy_node,
-)
-from captf_controllers.observe.recovery import RecoveryOption
 from captf_controllers.status.conditions import legible
 from captf_runtime.objects import Object, is_deleting, name_of, parse_time
 

@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 
 from captf_controllers.api.conditions import MEMBERS_READY, TRUE
 from captf_controllers.api.kinds import MACHINE
+from captf_controllers.capi.node_health import is_node_ready, owner_condition
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.diagnosis import Finding
 from captf_controllers.cli.why.owner_health import describe_option, quote_condition
 from captf_controllers.json_paths import integer_at
-from captf_controllers.observe.node_health import is_node_ready, owner_condition
 from captf_runtime.objects import is_deleting
 
 #: The conditions of a member's Machine that are True while it works. Its own `Ready` repeats them.

@@ -10,9 +10,9 @@ from captf_controllers import delays
 from captf_controllers.api import reasons
 from captf_controllers.api.images import SCHEMA_LABEL, is_image_reference, label_problem, split_reference
 from captf_controllers.api.kinds import role_of
+from captf_controllers.contract.inputs import contract_inputs
 from captf_controllers.images.registry import ImageQuery
 from captf_controllers.images.schema import rejection_message, variable_problems
-from captf_controllers.inputs.contract import contract_inputs
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.reconcile.scope import Outcome, Scope
 from captf_runtime.client import NotFound

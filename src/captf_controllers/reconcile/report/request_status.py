@@ -7,16 +7,17 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from captf_controllers.advice import recovery
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.api.workspace import MAX_REQUEST_MESSAGE, ActiveJob, RequestPhase, RunRequest
+from captf_controllers.deletion.waits import Wait
 from captf_controllers.jobs import summaries
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import BACKGROUND, condition_type
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.jobs.views import JobView
-from captf_controllers.observe import recovery, run_requests
-from captf_controllers.observe.waits import Wait
+from captf_controllers.observe import run_requests
 from captf_controllers.reconcile.next_job import STATE_HELD
 from captf_controllers.reconcile.results import ActiveJobCheck, JobStart, Normal, Results
 from captf_controllers.status.conditions import job_message, legible

@@ -1,1 +1,0 @@
-"""Manages the members of a TerraformMachinePool and their Machines."""

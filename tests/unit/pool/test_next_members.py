@@ -1,0 +1,95 @@
+"""The choice of the members that a pool adds and removes, and their names."""
+
+from __future__ import annotations
+
+import re
+
+import pytest
+
+from captf_controllers.api import names
+from captf_controllers.pool.next_members import MAX_BURST, Changes, Member, decide
+
+
+def test_new_members_go_to_the_emptiest_failure_domains() -> None:
+    members = [Member(name="m", failure_domain="a", ready=True)]
+    assert decide(members, 5, ["c", "b", "a"]).add == ("b", "c", "a", "b")
+    assert decide([], 10**9, []).add == (None,) * MAX_BURST
+
+
+def test_scale_in_prefers_marked_then_unready_then_outdated_members_then_full_domains() -> None:
+    members = [
+        Member(name="marked", ready=True, marked=True),
+        Member(name="unready", outdated="version"),
+        Member(name="outdated", ready=True, outdated="version"),
+        Member(name="z", ready=True, failure_domain="a"),
+        *(Member(name=name, ready=True, failure_domain="b") for name in ("b1", "b2")),
+    ]
+    assert list(decide(members, 2, []).remove) == ["marked", "unready", "outdated", "b2"]
+
+
+def test_scale_in_removes_a_failed_member_before_one_that_is_starting() -> None:
+    members = [
+        Member(name="a-failed", has_instance=False, failures=1),
+        Member(name="b-new", has_instance=False),
+        Member(name="c-booting"),
+        Member(name="d-warming", ready=True, warming_up=True),
+        Member(name="e-available", ready=True),
+    ]
+    assert list(decide(members, 1, []).remove) == ["a-failed", "b-new", "c-booting", "d-warming"]
+
+
+@pytest.mark.parametrize(("full", "chosen"), [("a", ("b", "c")), ("b", ("c", "a")), ("c", ("a", "b"))])
+def test_failing_members_move_to_the_following_failure_domains(full: str, chosen: tuple[str, str]) -> None:
+    members = [Member(name=name, failure_domain=full, failures=2) for name in "xy"]
+    assert decide(members, 2, ["c", "a", "b"], due="xy").add == chosen
+    assert decide(members, 2, ["c", "a", "b"]) == Changes((), {}), "the backoff has not ended"
+    assert decide(members, 2, [full], due="xy") == Changes((), {}, ("x", "y"))
+
+
+def test_reverted_version_removes_the_member_that_never_became_ready() -> None:
+    members = [Member(name="old", ready=True), Member(name="broken", outdated="version")]
+    assert list(decide(members, 1, []).remove) == ["broken"]
+
+
+def test_silent_member_with_data_is_removed_last_unless_it_is_outdated_or_marked() -> None:
+    members = [
+        Member(name="marked", protected=True, marked=True),
+        Member(name="never joined", outdated="version"),
+        Member(name="silent and outdated", protected=True, has_instance=False, outdated="version"),
+        Member(name="outdated", ready=True, outdated="version"),
+        Member(name="newer", ready=True, created=2),
+        Member(name="older", ready=True, created=1),
+        Member(name="silent", protected=True, created=3),
+    ]
+    assert list(decide(members, 0, []).remove) == [one.name for one in members]
+
+
+def test_rollout_waits_while_the_instance_of_its_new_member_is_in_doubt() -> None:
+    members = [
+        Member(name="old", ready=True, outdated="version"),
+        Member(name="new", ready=True, in_doubt=True),
+    ]
+    assert decide(members, 1, []) == Changes((), {})
+
+
+def test_scale_to_zero_does_not_wait_for_a_rollout() -> None:
+    members = [Member(name="old", ready=True, outdated="version"), Member(name="new")]
+    assert decide(members, 0, []).remove.keys() == {"old", "new"}
+
+
+def test_draining_member_is_replaced_and_held_member_is_not() -> None:
+    assert decide([Member(name="m", stage="draining")], 1, []).add == (None,)
+    assert decide([Member(name="m", stage="held")], 1, []).add == ()
+
+
+@pytest.mark.parametrize("pool", ["workers", "eu.prod", "a" * 56 + ".b" * 90])
+def test_member_names_are_host_names(pool: str) -> None:
+    name = names.new_member_name(pool)
+    assert re.fullmatch(r"[a-z0-9][-a-z0-9]{5,62}", name)
+    assert names.is_member_name(pool, name)
+    assert not names.is_member_name(pool, f"{name}-1")
+
+
+def test_long_pool_name_is_hashed_as_in_cluster_api() -> None:
+    assert names.pool_label_value("a" * 63) == "a" * 63
+    assert names.pool_label_value("a" * 64) == "hash_2W8PhQ_z"
