@@ -81,7 +81,7 @@ def test_stopped_worker_is_replaced_unless_it_has_a_data_disk(real: RealCluster,
     )
     docker("exec", storage, "sh", "-c", "echo precious > /mnt/data0/file")
 
-    # This Node goes silent first, so the other one's replacement shows that its timeout has passed too.
+    # Both checks have the same timeout, so it has passed for both Nodes once the default worker is replaced.
     report(f"docker kill {storage} {default}")
     docker("kill", storage, default)
     real.management.until("the default worker is destroyed", lambda: default not in real.containers())
@@ -90,7 +90,7 @@ def test_stopped_worker_is_replaced_unless_it_has_a_data_disk(real: RealCluster,
     assert "deletionTimestamp" not in real.machines()[name]["metadata"]
     explanation = real.captf("why", "cluster", real.name)
     report(f"captf why cluster {real.name}\n{explanation}")
-    assert "not replaced automatically" in explanation
+    assert "not replaced automatically" in " ".join(explanation.split())
 
     report(f"docker start {storage}")
     docker("start", storage)
