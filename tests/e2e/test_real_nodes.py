@@ -24,7 +24,7 @@ from tests.e2e.real_cluster import (
 from tests.e2e.workloads import NAMESPACE, call_service, protected_deployment, protected_pod, ready_pods
 
 from captf_controllers.api.names import is_member_name
-from captf_runtime.objects import Object, annotations_of, name_of
+from captf_runtime.objects import Object, annotations_of, is_deleting, name_of
 
 pytestmark = pytest.mark.real_nodes
 
@@ -113,11 +113,7 @@ def test_stopped_worker_is_replaced_unless_it_has_a_data_disk(real: RealCluster,
 def test_workers_and_pool_members_join(real: RealCluster, report: Report) -> None:
     report("a second worker, and a MachinePool with one member")
     real.kubectl("scale", f"machinedeployment/{real.name}-workers", "--replicas=2")
-    objects = [obj for obj in real.generate("docker-machinepool") if belongs_to_pool(obj)]
-    (pool,) = [obj for obj in objects if obj["kind"] == "MachinePool"]
-    pool["spec"]["replicas"] = 1
-    pool["spec"]["template"]["spec"]["version"] = NEW_VERSION
-    real.management.apply(json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
+    apply_pool(real, replicas=1)
 
     real.until_running(WORKERS, 2)
     real.until_running(POOL_MEMBERS, 1)
@@ -271,7 +267,7 @@ def test_edit_rolls_through_the_pool_and_a_broken_image_removes_no_member(
         real.management.until(what, measure_and_check)
 
     report("the pool grows to three members, each with a pod under a PodDisruptionBudget")
-    real.kubectl("scale", f"machinepool/{name}", "--replicas=3")
+    apply_pool(real, replicas=3)
     real.until_running(POOL_MEMBERS, 3)
     old = members()
     with protected_deployment(real.workload, pod_image, 3, avoid=real.nodes() - old):
@@ -279,7 +275,11 @@ def test_edit_rolls_through_the_pool_and_a_broken_image_removes_no_member(
         edit = {"rolloutStrategy": "RollingUpdate", "variables": {"bootstrap_timeout_seconds": 777}}
         real.patch(target, {"spec": edit})
         until("three members are outdated", lambda: status(pool()).get("staleMembers") == 3)
-        report(real.kubectl("get", target))
+        table = real.kubectl("get", target)
+        explanation = real.captf("why", target)
+        report(f"{table}\n{explanation}")
+        assert "OUTDATED" in table
+        assert "Rolling out a new module configuration" in explanation
         for left in (2, 1, 0):
             until(f"{left} old members are left", lambda left=left: len(old & members()) <= left)
         until("the rollout has ended", lambda: is_true(pool(), "MembersReady"))
@@ -302,6 +302,7 @@ def test_edit_rolls_through_the_pool_and_a_broken_image_removes_no_member(
             explanation = real.captf("why", "machine", broken)
             report(f"captf why machine {broken}\n{explanation}")
             assert f"member {broken} is not ready" in explanation
+            assert not any(is_deleting(machine) for machine in real.machines(POOL_MEMBERS).values())
 
             report("the edit is undone")
             real.patch(target, {"spec": {"variables": {"image": None}}})
@@ -358,6 +359,15 @@ def coredns_version() -> str:
     images = docker(*kubeadm, "config", "images", "list", f"--kubernetes-version={NEW_VERSION}").split()
     (version,) = [image.rpartition(":")[2] for image in images if "/coredns:" in image]
     return version
+
+
+def apply_pool(real: RealCluster, replicas: int) -> None:
+    """Create the pool of the flavor docker-machinepool, or scale it if it exists."""
+    objects = [obj for obj in real.generate("docker-machinepool") if belongs_to_pool(obj)]
+    (pool,) = [obj for obj in objects if obj["kind"] == "MachinePool"]
+    pool["spec"]["replicas"] = replicas
+    pool["spec"]["template"]["spec"]["version"] = NEW_VERSION
+    real.management.apply(json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 
 
 def belongs_to_pool(obj: Object) -> bool:
