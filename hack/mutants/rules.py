@@ -8,7 +8,7 @@ _PACKAGE = Path("src/captf_controllers")
 RULES = {
     "deletion": ("deletion/decision.py",),
     "applies": ("runner/plan/apply_guard.py",),
-    "verification": ("runner/plan/verification.py",),
+    "verification": ("runner/plan/not_found_verification.py",),
     "remediation": ("remediation.py",),
     "move": ("reconcile/move.py",),
 }

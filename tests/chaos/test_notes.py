@@ -22,7 +22,7 @@ from tests.support.ipam import Allocator
 
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM
-from captf_controllers.state.not_found import delete_expired_notes
+from captf_controllers.state.not_found_notes import delete_expired_notes
 from captf_runtime.objects import NAMESPACE, SECRET, Object, labels_of, name_of
 
 

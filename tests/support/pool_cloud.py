@@ -21,15 +21,15 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.capi.node_health import is_node_ready
-from captf_controllers.runner.plan.refresh_result import RefreshResult
-from captf_controllers.runner.plan.summary import NO_CHANGES
-from captf_controllers.runner.plan.verification import (
+from captf_controllers.runner.plan.not_found_verification import (
     REQUEST_FILE,
     PodCredentials,
     Step,
     Stop,
     parse_verification,
 )
+from captf_controllers.runner.plan.refresh_result import RefreshResult
+from captf_controllers.runner.plan.summary import NO_CHANGES
 from captf_runtime.objects import SECRET, Object, annotations_of, is_deleting, name_of
 
 #: "rejected" leaves no resource, "tainted" leaves one, and "plan" stops the run before any change and names no address.

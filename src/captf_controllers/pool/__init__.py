@@ -1,4 +1,4 @@
 """The members of a TerraformMachinePool, their Machines and their rollouts.
 
-`next_members` chooses the members that are added and removed, and `reconcile.members` executes that choice.
+`scaling_and_rollout` chooses the members that are added and removed, and `reconcile.members` executes that choice.
 """

@@ -1,4 +1,4 @@
-"""Turns the state of a member into its status and into the facts for `next_members`. All functions are pure."""
+"""Turns the state of a member into its status and into the facts for `scaling_and_rollout`. All functions are pure."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from captf_controllers.contract.outputs import Health, health_observation
 from captf_controllers.jobs.fallback import FALLBACK_NOTE
 from captf_controllers.pool.member_facts import PoolFacts, has_instance, is_omitted
 from captf_controllers.pool.member_view import MemberView
-from captf_controllers.pool.next_members import Member
+from captf_controllers.pool.scaling_and_rollout import Member
 from captf_controllers.status.observation import Observation
 from captf_controllers.text import join_first
 from captf_runtime.objects import (
@@ -54,7 +54,7 @@ def due_retries(pool: PoolFacts, views: Collection[MemberView]) -> set[str]:
 
 
 def facts_of(view: MemberView) -> Member:
-    """Return the facts from which `next_members.decide` chooses."""
+    """Return the facts from which `scaling_and_rollout.decide` chooses."""
     machine, failure, available_at = view.machine or {}, view.failure, view.available_at
     deleted = deletion_timestamp_of(machine)
     return Member(

@@ -38,7 +38,7 @@ from captf_controllers.inputs.build import Inputs, InputsRequest, gather
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.json_paths import at
 from captf_controllers.observe.evidence import BLOCKED_DRAIN_MINUTES, DRAIN_BLOCKED, Evidence
-from captf_controllers.pool import member_facts, next_members
+from captf_controllers.pool import member_facts, scaling_and_rollout
 from captf_controllers.pool.machines import deletion_timeouts, is_owned
 from captf_controllers.pool.member_client import MemberClient
 from captf_controllers.pool.member_facts import PoolFacts
@@ -172,7 +172,7 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
     began = min(deletion_timestamp_of(machine) or scope.now for machine in waiting)
     return Blocker(
         reasons.WAITING_FOR_DRAIN,
-        next_members.summarize(list(map(waiting_for_drain, waiting))),
+        scaling_and_rollout.summarize(list(map(waiting_for_drain, waiting))),
         cause=DRAIN_BLOCKED if scope.now - began >= timedelta(minutes=BLOCKED_DRAIN_MINUTES) else "",
     )
 
@@ -269,7 +269,7 @@ def _update_members(scope: Scope, pool: PoolFacts, result: Children) -> None:
 def _reconcile_listing(
     scope: Scope, client: MemberClient, pool: PoolFacts, listing: Listing, result: Children
 ) -> None:
-    """Update the existing members, then add and remove members as `next_members.decide` says.
+    """Update the existing members, then add and remove members as `scaling_and_rollout.decide` says.
 
     Raises:
         WriteNeededError: the listing is cached, and the next step depends on all members.
@@ -312,7 +312,7 @@ def _drained_member_awaits_apply(pool: PoolFacts, members: Members) -> bool:
 
 def _decide_and_report(
     scope: Scope, pool: PoolFacts, members: Members, result: Children
-) -> next_members.Changes | None:
+) -> scaling_and_rollout.Changes | None:
     """Set the conditions about the members. Return the changes to execute, or None if the pool cannot be scaled."""
     replicas = desired_replicas(pool.machine_pool)
     if problem := replicas_problem(replicas):
@@ -324,23 +324,23 @@ def _decide_and_report(
     facts = [facts_of(view) for view in views]
     for name in members.postponed:
         waiting_for = waiting_for_drain(members.machines[name])
-        facts.append(next_members.Member(name=name, removable=False, waiting_for=waiting_for))
+        facts.append(scaling_and_rollout.Member(name=name, removable=False, waiting_for=waiting_for))
     if not facts and replicas and not _can_add_members(scope.owners.cluster or {}, pool):
         text = "Waiting for the cluster's infrastructure and the bootstrap data; see DependenciesReady"
         result.condition = _condition(types.FALSE, reasons.MEMBER_NOT_READY, text)
         return None
 
     due = due_retries(pool, views)
-    changes = next_members.decide(facts, replicas, pool.domains, due)
+    changes = scaling_and_rollout.decide(facts, replicas, pool.domains, due)
     is_rolling = any(one.outdated == MODULE_CONFIGURATION for one in facts)
     is_paused = is_rolling and bool(changes.add or changes.remove) and _has_unapplied_edit(scope, pool)
     if is_paused:
-        changes = next_members.decide(facts, replicas, pool.domains, due, paused=True)
+        changes = scaling_and_rollout.decide(facts, replicas, pool.domains, due, paused=True)
     outdated = [view for view in views if view.stage == "active" and view.changed_setting]
     scope.update_status(stale_members=len(outdated) or None)
-    condition = next_members.observe(facts, changes, replicas)
+    condition = scaling_and_rollout.observe(facts, changes, replicas)
     result.condition = with_outdated_members(condition, outdated, is_paused=is_paused)
-    result.pending = next_members.pending_change(facts, changes)
+    result.pending = scaling_and_rollout.pending_change(facts, changes)
 
     # A member with an instance is removed only when it has a Machine, through which its Node is drained.
     removable = {member.name for member in facts if member.removable}
@@ -370,7 +370,11 @@ def _orphaned_machines(pool: PoolFacts, members: Members) -> list[Object]:
 
 
 def _execute(
-    client: MemberClient, pool: PoolFacts, members: Members, changes: next_members.Changes, now: datetime
+    client: MemberClient,
+    pool: PoolFacts,
+    members: Members,
+    changes: scaling_and_rollout.Changes,
+    now: datetime,
 ) -> None:
     """Remove, retry and add members."""
     for name, cause in sorted(changes.remove.items()):

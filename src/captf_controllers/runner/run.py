@@ -5,7 +5,7 @@ Guarantees:
 - A result document is always written, also after a signal or an internal error.
 - The steps of an operation run in order, and the first failure ends the run.
 - After a signal no further step starts, except the upload of a state that exists only in the pod.
-- A Job writes nothing if it misses resources that may still exist. See `plan.verification`.
+- A Job writes nothing if it misses resources that may still exist. See `plan.not_found_verification`.
 - All command output is redacted before it is logged. The JSON plan is neither logged nor written to disk.
 - The diff of a plan that needs approval, and the end of a failed run's log, are saved in Secrets.
 """

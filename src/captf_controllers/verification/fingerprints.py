@@ -18,7 +18,7 @@ from captf_controllers.contract.inputs import contract_inputs
 from captf_controllers.ledger.applied_values import last_run_inputs
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import RunInputs, WitnessedValues
-from captf_controllers.runner.plan.verification import UNKNOWN
+from captf_controllers.runner.plan.not_found_verification import UNKNOWN
 from captf_controllers.verification.protocol import VerificationRequest
 
 #: With more variables than this, they share one fingerprint, so that the fingerprints fit in an annotation.

@@ -6,8 +6,8 @@ from typing import Any
 
 import pytest
 
+from captf_controllers.runner.plan.not_found_verification import Stop, Verification
 from captf_controllers.runner.plan.refresh_result import RefreshResult
-from captf_controllers.runner.plan.verification import Stop, Verification
 
 
 def state(resources: set[str], listed: str, missed: str) -> dict[str, Any]:

@@ -8,9 +8,9 @@ import pytest
 from tests.unit.runner.test_verification import VERIFIED, pod, state
 
 from captf_controllers.runner.plan.missing import ALL_RESOURCES, resource_id
+from captf_controllers.runner.plan.not_found_verification import Step, Stop
 from captf_controllers.runner.plan.provider_table import serials_of
 from captf_controllers.runner.plan.refresh_result import RefreshResult
-from captf_controllers.runner.plan.verification import Step, Stop
 
 UUID = "6f1c2a9e-0b7d-4c3e-9a51-00c0ffee0001"
 MAC = "bc:24:11:00:00:01"

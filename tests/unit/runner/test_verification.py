@@ -11,16 +11,16 @@ from tests.support.fake_runtime import FakeImage
 
 from captf_controllers.authoring.checking.provider_table import PROVIDERS
 from captf_controllers.runner.plan.missing import resource_id
-from captf_controllers.runner.plan.provider_table import KNOWN_VM_TYPES, is_vm
-from captf_controllers.runner.plan.refresh_result import RefreshResult
-from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH, Plan, PlanError
-from captf_controllers.runner.plan.verification import (
+from captf_controllers.runner.plan.not_found_verification import (
     REQUEST_FILE,
     PodCredentials,
     Step,
     Verification,
     parse_verification,
 )
+from captf_controllers.runner.plan.provider_table import KNOWN_VM_TYPES, is_vm
+from captf_controllers.runner.plan.refresh_result import RefreshResult
+from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH, Plan, PlanError
 
 
 def pod(key: str, *, variable: str = "", **request: Any) -> Verification:

@@ -7,7 +7,7 @@ import re
 import pytest
 
 from captf_controllers.api import names
-from captf_controllers.pool.next_members import MAX_BURST, Changes, Member, decide
+from captf_controllers.pool.scaling_and_rollout import MAX_BURST, Changes, Member, decide
 
 
 def test_new_members_go_to_the_emptiest_failure_domains() -> None:
