@@ -6,6 +6,8 @@ metadata:
   namespace: system
 spec:
   maxUnavailable: 1
+  # A cluster that manages itself must be able to drain a Node on which both managers have failed.
+  unhealthyPodEvictionPolicy: AlwaysAllow
   selector:
     matchLabels:
       control-plane: controller-manager

@@ -142,8 +142,15 @@ def test_cluster_recovers_from_the_loss_of_the_node_of_its_managers(page: Page, 
     management.until("every manager runs on the worker", are_on_worker)
     management.kubectl("uncordon", control_plane)
     docker("kill", worker)
+    # An earlier drain would evict a manager that still counts as Ready, and so end the outage before it is noticed.
+    management.until(
+        "no manager is Ready",
+        lambda: not any(is_true(pod, "Ready") for pod in management.list("pod", "captf-system")),
+    )
+    with pytest.raises(CommandFailed, match='failed calling webhook "drain'):
+        vms.kubectl("delete", "terraformmachines", "--all", "--dry-run=server")
     vms.kubectl("delete", "machines.cluster.x-k8s.io", worker, "--wait=false", "--ignore-not-found")
-    # Kubernetes evicts the pods of a silent Node after five minutes, also those of Cluster API.
+    # The drain evicts the managers. If Cluster API ran on the same Node, Kubernetes evicts it only after five minutes.
     management.until("the Machine is deleted", lambda: worker not in vms.machines(), timeout=1200)
     until_complete(vms, 2)
 
