@@ -7,7 +7,9 @@ from collections.abc import Mapping
 import msgspec
 from tests.support.fake_server import ValidatingApiServer
 
+from captf_controllers.api.kinds import MACHINE
 from captf_controllers.cache.reads import Read, Versions, versions_of
+from captf_controllers.capi.node_health import trim_machine
 from captf_controllers.ipam import sharing
 from captf_controllers.webhooks.machine_index import MACHINE_INDEXES
 from captf_runtime.cache.stored import Form, Header, store_object
@@ -19,11 +21,19 @@ from captf_runtime.testing.fake.store import Change
 _INDEXES = dict(sharing.INDEXES.values()) | {name: index.values for name, index in MACHINE_INDEXES.items()}
 
 
+def _copies(kind: Kind, found: list[Object]) -> list[Object]:
+    cached = [trim_machine(obj) for obj in found] if kind == MACHINE else found
+    return msgspec.json.decode(msgspec.json.encode(cached))
+
+
 class LaggingCache:
     """A cache that reads the fake server's store without requests, and never returns to an older version.
 
-    Jobs whose names are in ``hidden`` are missing from the cache.
+    Jobs whose names are in ``hidden`` are missing from the cache. Machines are trimmed as in the manager's cache.
     """
+
+    #: The real cache's informers report the errors of their watches. This cache has none.
+    informers = ()
 
     def __init__(self, server: ValidatingApiServer, clock: VirtualClock) -> None:
         self._server, self._clock = server, clock
@@ -71,10 +81,10 @@ class LaggingCache:
     def get(self, kind: Kind, name: str, namespace: str = "") -> Object:
         if not name or not (found := self._find(kind, namespace, name)):
             raise NotFound(f'{kind.resource} "{name}" not found', code=404, reason="NotFound")
-        return msgspec.json.decode(msgspec.json.encode(found[0]))
+        return _copies(kind, found)[0]
 
     def list(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> list[Object]:
-        return msgspec.json.decode(msgspec.json.encode(self._find(kind, namespace, "", label_selector)))
+        return _copies(kind, self._find(kind, namespace, "", label_selector))
 
     def headers(
         self,

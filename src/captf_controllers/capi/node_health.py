@@ -142,12 +142,10 @@ def trim_machine(machine: Object) -> Object:
         conditions.append(owner_condition(machine, "Deleting"))
     elif node := unhealthy_node(machine):
         conditions.append(node.condition)
-    for type_ in ("NodeReady", "HealthCheckSucceeded", "OwnerRemediated"):
+    for type_ in ("NodeReady", _HEALTH_CHECK, "OwnerRemediated"):
         if (found := owner_condition(machine, type_)) and found not in conditions:
             conditions.append(
                 {key: found.get(key) for key in ("type", "status", "reason", "lastTransitionTime")}
             )
-    if has_failed_check(machine):
-        conditions.append({"type": _HEALTH_CHECK, "status": FALSE})
     status: Object = {"nodeRef": {"name": name}} if (name := node_name(machine)) else {}
     return machine | {"status": status | {"conditions": conditions} if conditions else status}

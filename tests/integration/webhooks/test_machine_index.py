@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 from tests.support.admission import AdmittingApiServer
@@ -58,6 +59,20 @@ def test_second_machine_keeps_the_object_however_far_the_cache_is_behind(env: Ad
     spec = env.client.get(MACHINE, "m1", TEAM)["spec"]
     env.create(MACHINE, {"metadata": {"name": "second"}, "spec": spec}, TEAM)
     env.delete_machine("m1")
+    with pytest.raises(Invalid, match="delete the Machine second instead"):
+        env.delete(KIND, "m1")
+
+
+def test_second_machine_keeps_the_object_while_the_watch_fails(
+    env: Admitting, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The cache has the owner's last version, and misses a Machine that was created after it."""
+    env.delete_machine("m1")
+    env.server.webhook_cache.lag({MACHINE.kind: 600})
+    failing = SimpleNamespace(scope=SimpleNamespace(kind=MACHINE), last_error="connection refused")
+    monkeypatch.setattr(env.server.webhook_cache, "informers", [failing])
+    spec = env.client.get(MACHINE, "m1", TEAM)["spec"]
+    env.create(MACHINE, {"metadata": {"name": "second"}, "spec": spec}, TEAM)
     with pytest.raises(Invalid, match="delete the Machine second instead"):
         env.delete(KIND, "m1")
 
