@@ -64,7 +64,7 @@ class ContentCache:
                 self._entries[key] = _Entry(version, json, full)
 
     def _covers(self, key: tuple[Kind, str, str], entry: _Entry, version: str) -> bool:
-        """Return whether the entry has this version, or a later one in which this process changed only the owners."""
+        """Return whether the entry has this version, or one that differs only in this process's changes of owners."""
         kind, _, name = key
         stored = name, entry.version
         wanted = name, version
@@ -73,9 +73,9 @@ class ContentCache:
         return self._equivalent.get(stored, stored) == self._equivalent.get(wanted, wanted)
 
     def store_write(self, kind: Kind, before: Object | None, after: Object, *, full: bool = True) -> None:
-        """Store the response to a write. `before` is the previous version, if it is known."""
+        """Store the response to a write. `before` is the previous version, if the write changed only the owners."""
         self.store(kind, after, full=full)
-        if before and mirrored_identity(after) and _without_owners(before) == _without_owners(after):
+        if before and mirrored_identity(after):
             (old,), (new,) = versions_of([before]), versions_of([after])
             with self._lock:
                 self._equivalent[new] = self._equivalent.get(old, old)
@@ -83,7 +83,7 @@ class ContentCache:
     def find(self, read: Read, versions: Versions, *, full: bool) -> list[Object] | None:
         """Return copies of the cached objects that have exactly the given names and resourceVersions.
 
-        A credential mirror may be returned in a later version, if this process has changed only its owners.
+        A credential mirror may be returned in another version, if this process has changed only its owners.
 
         Returns None if a version is not stored, or if `versions` is empty although the object is known to exist.
         """
@@ -120,11 +120,6 @@ class ContentCache:
         with self._lock:
             self._entries.clear()
             self._equivalent.clear()
-
-
-def _without_owners(obj: Object) -> Object:
-    blank = dict.fromkeys(("ownerReferences", "resourceVersion", "managedFields"))
-    return {**obj, "metadata": obj["metadata"] | blank}
 
 
 def _metadata_only(kind: Kind, metadata: Object) -> Object:
