@@ -17,6 +17,7 @@ import time
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
+from itertools import product
 from pathlib import Path
 
 import click
@@ -49,27 +50,24 @@ def main(*, sizes: tuple[int, int], only: Sequence[str], verbose: bool) -> None:
     os.environ.update(SERVER_ENVIRONMENT)
     click.echo(f"etcd {'.'.join(map(str, etcd_version()))}, {os.cpu_count()} cores")
     results: defaultdict[str, list[Cost]] = defaultdict(list)
-    for size in sizes:
-        for scenario in only or SCENARIOS:
-            for workflow, cost in _run(scenario, size):
-                results[workflow].append(cost)
-                _print_progress(workflow, size, cost, verbose=verbose)
-    _print_table(results, sizes)
-    missed = [
-        text for workflow, costs in results.items() for text in missed_limits(workflow, *costs, sizes[1])
-    ]
+    missed = []
+    for scenario, size in product(only or SCENARIOS, sizes):
+        try:
+            with ExitStack() as stack:
+                for workflow, cost in SCENARIOS[scenario](Environment(stack), size):
+                    results[workflow].append(cost)
+                    _print_progress(workflow, size, cost, verbose=verbose)
+        except BenchmarkError as error:
+            missed.append(f"{scenario} with {size:,} machines: {error}")
+            click.echo(missed[-1], err=True)
+    complete = {workflow: costs for workflow, costs in results.items() if len(costs) == len(sizes)}
+    _print_table(complete, sizes)
+    for workflow, (small, large) in complete.items():
+        missed += missed_limits(workflow, small, large, sizes[1])
     for text in missed:
         click.echo(f"MISSED: {text}")
     click.echo(f"Load average of the last 5 minutes: {os.getloadavg()[1]:.1f}")
     sys.exit(bool(missed))
-
-
-def _run(scenario: str, size: int) -> Iterator[tuple[str, Cost]]:
-    try:
-        with ExitStack() as stack:
-            yield from SCENARIOS[scenario](Environment(stack), size)
-    except BenchmarkError as error:
-        raise click.ClickException(f"{scenario} with {size} machines: {error}") from error
 
 
 def missed_limits(workflow: str, small: Cost, large: Cost, large_size: int) -> Iterator[str]:

@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import LocalEnvironment, find_runtime
-from captf_runtime.objects import SECRET, Kind, ObjectKey
+from captf_runtime.objects import LEASE, SECRET, Kind, ObjectKey
 from captf_runtime.testing.real_control_plane import reserved_port
 from captf_runtime.testing.running_manager import RunningManager
 from hack.bench.deletion.cluster_api import FINALIZER, ClusterApi, report_node
@@ -51,7 +51,13 @@ class Cost:
 
 
 class _ControlPlane(ControlPlane):
-    CONTROLLERS = "garbagecollector,serviceaccount,namespace"
+    CONTROLLERS = f"{ControlPlane.CONTROLLERS},namespace"
+
+    def stop_namespace_controller(self) -> None:
+        """Restart kube-controller-manager without its namespace controller."""
+        self.stop_controllers()
+        self.CONTROLLERS = ControlPlane.CONTROLLERS
+        self.start_controllers()
 
 
 class Environment:
@@ -78,7 +84,7 @@ class Environment:
         create(self.client, TERRAFORM_CLUSTER_IDENTITY, manifests.identity())
 
         port = stack.enter_context(reserved_port())
-        self._meter = Meter(local, port, plane.process_ids())
+        self._meter = Meter(local, port, servers=())
         webhooks = stack.enter_context(registered_webhooks(self.client))
         # Drift checks and the periodic sweep would add costs that depend on the duration of a workflow.
         periods = ("--drift-default-interval=24h", "--sync-period=24h")
@@ -86,17 +92,39 @@ class Environment:
         stack.callback(local.stop_manager)
         node = stack.enter_context(RunningManager(self.client))
         self.cache = node.cache
+        for kind in (SECRET, LEASE):
+            node.cache.informer(kind, metadata_only=True)
         ClusterApi(node)
         self.fleet = Fleet(node, self._meter, stack.enter_context(ThreadPoolExecutor(4)))
-        self._start_manager(objects=1)
-
-    def _start_manager(self, objects: int) -> None:
-        """Start the manager, and wait until it has reconciled this many objects."""
-        watches = self._relay.totals()[0]["watch jobs"]
-        self._local.start_manager(*self._flags)
-        self.wait("managers not started", lambda: self._relay.totals()[0]["watch jobs"] == watches)
-        self.wait("objects not reconciled", lambda: objects - self._meter.read()["reconcile_total"], pause=1)
+        self.stop_namespace_controller = plane.stop_namespace_controller
+        #: The CPU time of earlier managers, less the time that each manager has spent before its first request.
+        self._cpu_offset = 0.0
+        self.restart_manager()
         self.settle()
+
+    def restart_manager(self, *, reconciles: bool = True) -> None:
+        """Replace the manager, and wait until the new one watches.
+
+        Args:
+            reconciles: if False, the manager skips all clusters, machines and pools. Its webhooks, its watches and its
+                other controllers still run.
+        """
+        self.stop_manager()
+        began = time.monotonic()
+        watches = self._relay.totals()[0]["watch jobs"]
+        manager = self._local.start_manager(*self._flags, *(() if reconciles else ("--watch-filter=none",)))
+        self.wait("managers without a request", lambda: self._relay.last_request < began, pause=0.02)
+        self._cpu_offset -= cpu_seconds(manager.process.pid)
+        self.wait("managers not started", lambda: self._relay.totals()[0]["watch jobs"] == watches)
+
+    def stop_manager(self) -> None:
+        """Stop the manager if it runs."""
+        self._cpu_offset = self._manager_cpu_seconds()
+        self._local.stop_manager()
+
+    def _manager_cpu_seconds(self) -> float:
+        manager = self._local.manager
+        return self._cpu_offset + (cpu_seconds(manager.process.pid) if manager else 0.0)
 
     def add_cluster(self, namespace: str, size: int) -> list[ObjectKey]:
         """Create a cluster with Ready machines. All but the first are copies, which the manager reads at its start."""
@@ -106,9 +134,11 @@ class Environment:
         self.client.patch(MACHINE, first.name, {"metadata": {"finalizers": [FINALIZER]}}, namespace)
         report_node(self.client, namespace, first.name)
         self.settle()
-        self._local.stop_manager()
+        self.stop_manager()
         copy_machine(self._plane, self.client, first, copies)
-        self._start_manager(objects=size)
+        self.restart_manager()
+        self.wait("objects not reconciled", lambda: size - self._meter.read()["reconcile_total"], pause=1)
+        self.settle()
         return machines
 
     def count(self, namespace: str, *kinds: Kind) -> int:
@@ -126,14 +156,13 @@ class Environment:
         began = time.monotonic()
         while time.monotonic() - max(began, self._relay.last_request) < QUIET_SECONDS:
             time.sleep(0.2)
-        self._meter.drain()
+        if self._local.manager is not None:
+            self._meter.drain()
 
     @contextmanager
     def measure_manager(self, machines: int) -> Iterator[Cost]:
-        """Measure the manager from the start of the block until it is idle afterwards."""
-        assert self._local.manager is not None
-        pid = self._local.manager.process.pid
-        with _measure(machines, self._relay, lambda: cpu_seconds(pid)) as cost:
+        """Measure the manager from the start of the block until it is idle afterwards. The block may restart it."""
+        with _measure(machines, self._relay, self._manager_cpu_seconds) as cost:
             yield cost
             self.settle()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
+from captf_controllers.api import causes
 from captf_controllers.api.kinds import (
     CLUSTER,
     MACHINE,
@@ -16,7 +17,7 @@ from captf_controllers.api.kinds import (
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL_MACHINE as MEMBER
 from captf_controllers.localenv import manifests
 from captf_runtime import Object
-from captf_runtime.objects import JOB, NAMESPACE, SECRET, Kind, ObjectKey
+from captf_runtime.objects import JOB, LEASE, NAMESPACE, SECRET, Kind, ObjectKey
 from hack.bench.deletion.environment import Cost, Environment
 from hack.bench.fleet.simulation import create
 
@@ -51,18 +52,32 @@ def cluster(env: Environment, size: int) -> Results:
 
 
 def rescue(env: Environment, size: int) -> Results:
-    """Delete the namespace of a cluster, and destroy its machines from another namespace."""
+    """Delete the namespace of a cluster, and destroy its machines from another namespace.
+
+    Until the rescue, the manager retries each machine every 30 seconds, and the namespace controller repeats each
+    deletion. The cost of these retries depends on the time, so each step ends after its first attempt.
+    """
     source = "terminating"
     target = "rescued"
     env.add_cluster(source, size)
+    env.restart_manager(reconciles=False)
+    env.settle()
     with env.measure_manager(size) as cost:
         _delete(env, NAMESPACE, ObjectKey("", source))
-        env.wait("objects that are not terminating", lambda: _not_terminating(env, source))
+        env.wait("objects that are not terminating", lambda: _not_terminating(env, source), pause=1)
+        env.stop_namespace_controller()
+        env.restart_manager()
+        env.wait("machines that report no wait", lambda: size - _held(env, source), pause=1)
+        env.stop_manager()
     yield "Delete a namespace", cost
 
     create(env.client, NAMESPACE, manifests.namespace(target))
+    env.restart_manager(reconciles=False)
+    env.settle()
     with env.measure_manager(size) as cost:
         command = env.measure_command(size, "rescue", source, "--to", target, "--yes")
+        env.settle()
+        env.restart_manager()
         env.wait("rescued objects", lambda: env.count(target, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, JOB))
     yield "`captf rescue`", command
     yield "Destroy after a rescue", cost
@@ -80,7 +95,11 @@ def pool(env: Environment, size: int) -> Results:
     )
     desired = manifests.terraform_machine_pool(owner, namespace, machinePoolMachines=True)
     create(env.client, TERRAFORM_MACHINE_POOL, desired)
-    env.wait("members without a Node", lambda: size - _with_node(env, namespace), pause=1)
+    env.wait(
+        "missing members, Machines and Nodes",
+        lambda: 3 * size - env.count(namespace, MEMBER, MACHINE) - _with_node(env, namespace),
+        pause=1,
+    )
     env.settle()
 
     change = partial(_patch_spec, env, namespace)
@@ -130,8 +149,22 @@ def _patch_spec(env: Environment, namespace: str, kind: Kind, **spec: object) ->
 
 
 def _not_terminating(env: Environment, namespace: str) -> int:
-    kinds = (TERRAFORM_CLUSTER, TERRAFORM_MACHINE, MACHINE, JOB)
-    return sum(not one.is_deleting for kind in kinds for one in env.cache.headers(kind, namespace))
+    """Count the objects that the namespace controller has yet to delete, and 1 until it reports what remains."""
+    kinds = (TERRAFORM_CLUSTER, TERRAFORM_MACHINE, MACHINE, JOB, SECRET, LEASE)
+    left = sum(not one.is_deleting for kind in kinds for one in env.cache.headers(kind, namespace))
+    return left + ("conditions" not in env.client.get(NAMESPACE, namespace)["status"])
+
+
+def _held(env: Environment, namespace: str) -> int:
+    """Count the machines that wait for a rescue."""
+    machines = env.cache.list(TERRAFORM_MACHINE, namespace)
+    return sum(
+        any(
+            fact.get("cause") == causes.NAMESPACE_TERMINATING
+            for fact in one["status"].get("conditionFacts", ())
+        )
+        for one in machines
+    )
 
 
 def _member_names(env: Environment, namespace: str) -> set[str]:
