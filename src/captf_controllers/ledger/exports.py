@@ -55,7 +55,6 @@ class PoolApply:
     Attributes:
         blocked: whether the Job stopped before a destructive plan.
         may_have_applied: whether the Job's apply step may have run.
-        exports_hash: the Job's annotation `captf.io/cluster-outputs-hash`.
         approval_hash: the Job's annotation `captf.io/approval-hash`, or "" if the apply was not guarded.
         held: whether the Job used the last applied exports instead of the cluster's current ones.
         summary: the addresses and actions of the blocked plan. It never contains a value.
@@ -65,7 +64,6 @@ class PoolApply:
     succeeded: bool
     blocked: bool
     may_have_applied: bool
-    exports_hash: str
     approval_hash: str
     held: bool
     summary: str = ""
@@ -77,13 +75,12 @@ def pool_apply_finished(ledger: Ledger, apply: PoolApply) -> Ledger:
         return ledger if apply.held else _exports_applied(ledger, apply)
     if not apply.approval_hash:
         return ledger
-    if apply.blocked and apply.exports_hash != applied_exports_hash(ledger):
-        pending = ExportsChange(
-            apply.exports_hash, apply.approval_hash, apply.job, apply.summary[:_MAX_SUMMARY]
-        )
+    rendered = _started_exports_hash(ledger, apply.job)
+    if apply.blocked and rendered not in ("", applied_exports_hash(ledger)):
+        pending = ExportsChange(rendered, apply.approval_hash, apply.job, apply.summary[:_MAX_SUMMARY])
         return with_durable(ledger, pending_exports=pending)
     if apply.may_have_applied and not ledger.exports_partly_applied:
-        return with_durable(ledger, partial_exports=ExportsChange(apply.exports_hash, job=apply.job))
+        return with_durable(ledger, partial_exports=ExportsChange(rendered, job=apply.job))
     return ledger
 
 
@@ -95,24 +92,34 @@ def pool_apply_vanished(ledger: Ledger, job: str) -> Ledger:
     durable = ledger.started(job)
     if durable is None or durable.partial_exports is not None:
         return ledger
-    exports, applied = exports_in(durable), applied_exports_hash(ledger)
-    rendered = exports_hash(exports) if exports is not None else ""
+    rendered = _started_exports_hash(ledger, job)
+    applied = applied_exports_hash(ledger)
     if not (applied or ledger.has_succeeded) or (rendered and rendered == applied):
         return ledger
     return with_durable(ledger, partial_exports=ExportsChange(rendered, job=job))
 
 
-def machine_apply_blocked(ledger: Ledger, job: str, job_exports_hash: str) -> Ledger:
+def machine_apply_blocked(ledger: Ledger, job: str) -> Ledger:
     """Record the exports with which the retry of a machine's apply could not find its resources, if they are new."""
     ran = exports_in(last_run_inputs(ledger))
-    if ran is None or job_exports_hash in ("", exports_hash(ran)):
+    rendered = _started_exports_hash(ledger, job)
+    if ran is None or rendered in ("", exports_hash(ran)):
         return ledger
-    return with_durable(ledger, pending_exports=ExportsChange(job_exports_hash, job=job))
+    return with_durable(ledger, pending_exports=ExportsChange(rendered, job=job))
 
 
 def machine_exports_released(ledger: Ledger) -> Ledger:
     """Let the next apply of a machine use the cluster's current exports again."""
     return with_durable(ledger, pending_exports=None)
+
+
+def _started_exports_hash(ledger: Ledger, job: str) -> str:
+    """Return the hash of an apply Job's exports, or "" if its inputs are not stored.
+
+    The Job itself must not show this hash, because a viewer could test guesses of a sensitive export against it.
+    """
+    exports = exports_in(ledger.started(job))
+    return "" if exports is None else exports_hash(exports)
 
 
 def _exports_applied(ledger: Ledger, apply: PoolApply) -> Ledger:
@@ -127,6 +134,6 @@ def _exports_applied(ledger: Ledger, apply: PoolApply) -> Ledger:
         ledger,
         pending_exports=None,
         partial_exports=None,
-        applied_exports_hash=apply.exports_hash if exports is None else exports_hash(exports),
+        applied_exports_hash="" if exports is None else exports_hash(exports),
         applied_exports=text if text and durable.files.size + len(text) <= MAX_INPUTS_BYTES else None,
     )

@@ -185,7 +185,7 @@ def test_vanished_guarded_apply_is_recorded_as_partly_applied(harness: Harness) 
     harness.advance(61)  # The run lease of a deleted Job lasts for a minute.
     harness.reconcile(KIND, NAME)
     assert json.loads(record(harness)["captf.io/partial-cluster-outputs"]) == {
-        "exportsHash": annotations_of(job)["captf.io/cluster-outputs-hash"],
+        "exportsHash": exports_hash({"network_id": "net-2"}),
         "job": name_of(job),
     }
     assert "any deletion will need approval" in harness.condition(KIND, NAME, "ApplyJobSucceeded")["message"]

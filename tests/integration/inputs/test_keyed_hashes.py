@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import json
+import re
+
 import pytest
 from tests.support.deletion_case import Case
-from tests.support.environment import TEAM, Harness, secret
+from tests.support.environment import OUTPUTS, TEAM, Harness, secret
 from tests.support.mover import Mover
 
 from captf_controllers.api import labels, storage_keys
@@ -52,6 +55,24 @@ def test_the_same_objects_have_another_hash_elsewhere(case: Case) -> None:
     with Harness() as guess:
         guess.create(SECRET, secret("unrelated", {}), TEAM)
         assert inputs_hash(case.harness) != inputs_hash(guess)
+
+
+@pytest.mark.parametrize("kind", ["TerraformMachine", "TerraformMachinePool"])
+def test_no_hash_on_a_job_confirms_a_guessed_export(kind: str) -> None:
+    def hashes(password: str, other_secrets: int) -> set[str]:
+        """Return the hashes on the first apply. Other Secrets change the UIDs, as another management cluster does."""
+        with Harness() as harness:
+            for number in range(other_secrets):
+                harness.create(SECRET, secret(f"unrelated-{number}", {}), TEAM)
+            case = Case(harness, kind)
+            case.add()
+            outputs = OUTPUTS["TerraformCluster"] | {"exports": {"password": password}}
+            harness.write_state("TerraformCluster", case.cluster, outputs=outputs)
+            case.settle()
+            assert password in case.run_files(case.job("apply"))["terraform.tfvars.json"]
+            return set(re.findall(r"\b[0-9a-f]{12,}\b", json.dumps(case.job("apply"))))
+
+    assert hashes("summer-2026", 0) & hashes("summer-2026", 1) <= hashes("winter-2026", 2)
 
 
 @MUTABLE_KINDS
