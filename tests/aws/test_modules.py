@@ -30,7 +30,7 @@ ZONES = [f"{REGION}{letter}" for letter in "abc"]
 TEMPLATE = "## template: jinja\n#cloud-config\nname: '{{ ds.meta_data.local_hostname }}'\n"
 # As large as the data of a first control plane machine, which contains four private keys.
 BOOTSTRAP = f"{TEMPLATE}keys: {random.Random(0).randbytes(8000).hex()}\n"
-# The two commands of the AWS CLI that the boothook uses.
+# The commands of the AWS CLI that the boothook uses.
 AWS_CLI = """
 import sys, boto3
 option = lambda name: sys.argv[sys.argv.index(name) + 1]
@@ -38,6 +38,9 @@ client = boto3.client(sys.argv[1], option("--region"))
 if sys.argv[2] == "get-parameter":
     found = client.get_parameter(Name=option("--name"), WithDecryption="--with-decryption" in sys.argv)
     print(found["Parameter"]["Value"])
+elif sys.argv[2] == "add-tags-to-resource":
+    tags = [dict(field.split("=") for field in option("--tags").split(","))]
+    client.add_tags_to_resource(ResourceType=option("--resource-type"), ResourceId=option("--resource-id"), Tags=tags)
 else:
     check = {"Value": "--no-source-dest-check" not in sys.argv}
     client.modify_instance_attribute(InstanceId=option("--instance-id"), SourceDestCheck=check)
@@ -115,6 +118,24 @@ def checks_source_and_destination(instance: str) -> bool:
     return bool(found["SourceDestCheck"]["Value"])
 
 
+def is_readable_by(role: str) -> dict[str, bool]:
+    """Return for each parameter of a role whether it lacks the tag for which the role's policy denies the access."""
+    (name,) = (
+        each["RoleName"] for each in aws("iam").list_roles()["Roles"] if each["RoleName"].endswith(role)
+    )
+    statements = aws("iam").get_role_policy(RoleName=name, PolicyName="bootstrap")["PolicyDocument"][
+        "Statement"
+    ]
+    (denial,) = (each for each in statements if each["Effect"] == "Deny" and "Condition" in each)
+    readable = {}
+    for parameter in aws("ssm").describe_parameters()["Parameters"]:
+        if f"/{role}/" in parameter["Name"]:
+            tags = aws("ssm").list_tags_for_resource(ResourceType="Parameter", ResourceId=parameter["Name"])
+            matches = [{"Null": {f"aws:ResourceTag/{tag['Key']}": "false"}} for tag in tags["TagList"]]
+            readable[parameter["Name"]] = denial["Condition"] not in matches
+    return readable
+
+
 def test_cluster_publishes_its_endpoint_and_zones(running: Trial) -> None:
     cluster = running.apply("cluster", {"region": REGION, "account": "123456789012"}, "", control_plane=False)
     [balancer] = aws("elbv2").describe_load_balancers()["LoadBalancers"]
@@ -155,7 +176,10 @@ def test_machine_joins_the_load_balancer_and_fetches_its_bootstrap_data(
     assert [each["Target"]["Id"] for each in targets["TargetHealthDescriptions"]] == [instance["InstanceId"]]
 
     found = aws("ec2").describe_instance_attribute(InstanceId=instance["InstanceId"], Attribute="userData")
+    assert set(is_readable_by("control-plane").values()) == {True}
     assert boot(found["UserData"]["Value"], tmp_path / "new") == BOOTSTRAP
+    assert set(is_readable_by("control-plane").values()) == {False}
+    assert "No changes" in run(running.folder / "machine", "plan")
     rendered = BOOTSTRAP.replace(TEMPLATE, "#cloud-config\nname: 'node-1'\n")
     assert boot(found["UserData"]["Value"], tmp_path / "old", version="22.2.2") == rendered
     assert not checks_source_and_destination(instance["InstanceId"])
@@ -195,6 +219,7 @@ def test_pool_lists_its_members_and_keeps_them_when_inputs_change(running: Trial
         assert boot(user_data, tmp_path / name, instance=instance, kubelet=before) == renewed
         assert (tmp_path / name / "sysconfig/kubelet").read_text() == after
     assert not checks_source_and_destination(instance)
+    assert set(is_readable_by("worker").values()) == {True}, "later members need the same parameters"
 
     # The mock replaces a terminated member at once. Removing the tag leaves the group short of a member.
     aws("ec2").delete_tags(Resources=[instance], Tags=[{"Key": "aws:autoscaling:groupName"}])

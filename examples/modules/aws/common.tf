@@ -32,3 +32,8 @@ variable "kubernetes_version" {
   type    = string
   default = null
 }
+
+locals {
+  # The tag of a parameter with bootstrap data that its instance has fetched.
+  fetched_tag = "captf.io/fetched"
+}

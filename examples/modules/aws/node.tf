@@ -66,6 +66,11 @@ provider "aws" {
   default_tags {
     tags = var.captf_tags
   }
+
+  # This tag is no drift, and no apply may remove it.
+  ignore_tags {
+    keys = [local.fetched_tag]
+  }
 }
 
 locals {
@@ -80,11 +85,12 @@ locals {
   bootstrap_path  = "/captf/${local.cluster.name}/${local.role}/${var.captf_object.kind}/${var.captf_object.name}"
 
   user_data = templatefile("${path.module}/boothook.sh.tftpl", {
-    region  = local.cluster.region
-    path    = local.bootstrap_path
-    parts   = local.bootstrap_parts
-    is_pool = var.captf_object.kind == "TerraformMachinePool"
-    labels  = join(",", [for key, value in local.node_labels : "${key}=${value}"])
+    region      = local.cluster.region
+    path        = local.bootstrap_path
+    parts       = local.bootstrap_parts
+    fetched_tag = local.fetched_tag
+    is_pool     = var.captf_object.kind == "TerraformMachinePool"
+    labels      = join(",", [for key, value in local.node_labels : "${key}=${value}"])
   })
 }
 

@@ -59,6 +59,20 @@ resource "aws_iam_role_policy" "bootstrap" {
       { Effect = "Allow", Action = "ssm:GetParameter", Resource = "${local.parameters}/${each.key}/*" },
       # Without this, the common policy AmazonSSMManagedInstanceCore would let a worker read the control plane's keys.
       { Effect = "Deny", Action = "ssm:GetParameter*", NotResource = "${local.parameters}/${each.key}/*" },
+      # Every process in a node's host network has the role. An instance therefore tags the parameters that it has
+      # fetched, which ends the access. The role cannot remove the tag, or add it to the shared parameters of a pool.
+      {
+        Effect    = "Allow"
+        Action    = "ssm:AddTagsToResource"
+        Resource  = "${local.parameters}/${each.key}/TerraformMachine/*"
+        Condition = { "ForAllValues:StringEquals" = { "aws:TagKeys" = [local.fetched_tag] } }
+      },
+      {
+        Effect    = "Deny"
+        Action    = "ssm:GetParameter*"
+        Resource  = "*"
+        Condition = { Null = { "aws:ResourceTag/${local.fetched_tag}" = "false" } }
+      },
     ]
   })
 }
