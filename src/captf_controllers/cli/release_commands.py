@@ -37,7 +37,7 @@ def release(connection: Connection, target: Target, verb: Verb, flags: ConfirmOp
     Show a preview, ask for confirmation, patch the object, and optionally wait for its deletion.
     """
     inspection = Inspection.of(connection, target)
-    _check_releasable(inspection)
+    _check_releasable(inspection, verb)
     click.echo("\n".join(preview(inspection, verb, of_state(connection.client, inspection))))
     click.echo(f"\nTakes effect: {one_line(_when(inspection, verb))}.")
     uid, key = inspection.uid, keys.ABANDON_INFRASTRUCTURE
@@ -66,11 +66,7 @@ def release(connection: Connection, target: Target, verb: Verb, flags: ConfirmOp
 def _when(inspection: Inspection, verb: Verb) -> str:
     """Describe when the abandon or retain takes effect, using the same deletion logic as the manager."""
     if not inspection.deleting:
-        caveat = (
-            ", and then only when the deletion is held or its destroy fails or cannot start; if you set it now, "
-            "a single failed destroy leaves the infrastructure running and untracked"
-        )
-        return f"not before the object is deleted{caveat if verb == 'abandon' else ''}"
+        return "not before the object is deleted"
     if inspection.paused:
         return "not while the object is paused"
     if job := inspection.active:
@@ -184,11 +180,17 @@ def _list_retained(inspection: Inspection) -> str:
     return pasteable_text(f"captf state retained -n {inspection.namespace}")
 
 
-def _check_releasable(inspection: Inspection) -> None:
+def _check_releasable(inspection: Inspection, verb: Verb) -> None:
     name = inspection.short
     if inspection.external:
         raise click.ClickException(
             f"{name} is externally managed ({keys.MANAGED_BY}): CAPTF never destroys its infrastructure"
+        )
+    if verb == "abandon" and not inspection.deleting:
+        # The annotation would stay, and one failed destroy would later leave the infrastructure untracked.
+        raise click.ClickException(
+            f"{name} is not being deleted. Delete its Cluster, Machine or MachinePool first, and run captf abandon "
+            "if that deletion is stuck. To delete the object without a destroy, use captf retain"
         )
     if inspection.deleting and not inspection.held_by_captf:
         raise click.ClickException(

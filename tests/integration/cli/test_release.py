@@ -124,11 +124,8 @@ def test_abandon_reports_that_a_destroy_runs_first(captf: CommandLine, case: Cas
             Scenario(given.provisioned, do.pause, do.delete),
             "effect: not while the object is paused.",
         ),
-        (
-            "abandon",
-            Scenario(given.provisioned),
-            "effect: not before the object is deleted, and then only|if you set it now",
-        ),
+        ("abandon --yes", Scenario(given.provisioned), "is not being deleted. Delete its Cluster"),
+        ("retain", Scenario(given.provisioned), "effect: not before the object is deleted."),
         (
             "abandon",
             Scenario(situations.failed_destroy),
@@ -196,9 +193,10 @@ def test_preview_is_shown_and_nothing_changes_without_confirmation(
         assert part in answer.text
 
 
-def test_repeated_abandon_of_a_live_object_neither_asks_nor_waits(captf: CommandLine, case: Case) -> None:
-    run_steps(case, given.provisioned, do.abandon)
-    answer = captf.on(case, "abandon --wait")
+def test_repeated_retain_of_a_live_object_neither_asks_nor_waits(captf: CommandLine, case: Case) -> None:
+    run_steps(case, given.provisioned)
+    captf.on(case, "retain --yes")
+    answer = captf.on(case, "retain --wait")
     assert answer.code == 0
     assert answer.text.endswith(
         "already set.\nThe object is not being deleted: there is nothing to wait for.\n"
