@@ -211,7 +211,8 @@ def test_first_job_has_the_image_of_the_manager_pod_and_no_foreign_job_takes_its
     forged = names.state_labels("TerraformMachine", "m1", manifests.CLUSTER_NAME) | {labels.OP: "apply"}
     spec = {"suspend": True, "template": {"spec": pod}}
     client.create(JOB, {"metadata": {"name": "forged", "labels": forged}, "spec": spec}, tenant)
-    local_env.start_manager("--runner-image=", "--max-active-jobs=1", "--diagnostics-address=127.0.0.1:0")
+    one_slot = ("--max-active-jobs=1", "--namespace-max-active-jobs=1")
+    local_env.start_manager("--runner-image=", *one_slot, "--diagnostics-address=127.0.0.1:0")
     job = endless_job(local_env, "slots")
     assert labels_of(job)[labels.OP] == "apply"
     assert job["spec"]["template"]["spec"]["initContainers"][0]["image"] == "mirror/captf:v2"

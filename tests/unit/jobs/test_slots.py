@@ -9,7 +9,7 @@ from tests.support.job_objects import job_object
 
 from captf_controllers.api import labels
 from captf_controllers.api.owner import Owner
-from captf_controllers.jobs.slots import JobSlots, default_namespace_limit
+from captf_controllers.jobs.slots import JobSlots, default_namespace_limit, total_limit
 from captf_controllers.jobs.views import trim_job
 from captf_runtime.testing.clock import VirtualClock
 
@@ -238,17 +238,23 @@ def test_namespace_limit_applies_across_clusters_whatever_their_own_limit():
     assert slots.enqueued == ["c"]
 
 
-@pytest.mark.parametrize(("limit", "own"), [(2, 1), (5, 4), (20, 19), (200, 196)])
+@pytest.mark.parametrize(("limit", "own"), [(1, 1), (2, 1), (5, 4), (20, 19), (200, 196)])
 def test_one_namespace_leaves_a_slot_to_the_others_by_default(limit, own):
-    slots = Slots(limit, 0, namespace_limit=default_namespace_limit(limit))
+    total = total_limit(limit, 0)
+    slots = Slots(total, 0, namespace_limit=default_namespace_limit(limit))
     waits = [slots.start(f"a{n}", "destroy") for n in range(300)]
     assert waits.count(None) == own
-    assert not slots.request(NEIGHBOUR, "destroy", "a", limit, 0)
+    assert not slots.request(NEIGHBOUR, "destroy", "a", total, 0)
 
 
-@pytest.mark.parametrize("limit", [0, 1])
-def test_limit_that_cannot_be_divided_is_the_default_of_a_namespace(limit):
-    assert default_namespace_limit(limit) == limit
+def test_namespaces_have_no_limit_if_the_manager_has_none():
+    assert (total_limit(0, 0), default_namespace_limit(0)) == (0, 0)
+
+
+def test_explicit_namespace_limit_keeps_a_single_slot():
+    slots = Slots(total_limit(1, 1), 0, namespace_limit=1)
+    assert not slots.start("a")
+    assert slots.request(NEIGHBOUR, "destroy", "a", *slots.limits)
 
 
 def test_jobs_beyond_the_namespace_limit_take_no_slot_from_other_namespaces():
