@@ -251,12 +251,13 @@ def test_preview_says_that_the_state_of_an_earlier_object_is_unchanged(
 ) -> None:
     LIVE["found retained"](case)
     (earlier,) = {labels_of(secret)["captf.io/retained-from-uid"] for secret in case.states()}
+    run_steps(case, do.delete)
     text = captf.run(verb, case.kind, case.name).text
     assert "the state found under its name belongs to an earlier object" in text
     assert f"They have the label captf.io/retained-from-uid={earlier}." in text
     assert "Kept:" not in text
     assert "Lost:" not in text
-    run_steps(case, do.delete, reconcile.releases_without_destroy)
+    run_steps(case, reconcile.releases_without_destroy)
     assert {labels_of(secret)["captf.io/retained-from-uid"] for secret in case.states()} == {earlier}
 
 

@@ -37,6 +37,8 @@ def test_wide_list_has_names_and_ids_and_the_other_formats_do_not(captf: Command
 
 @pytest.mark.parametrize("words", ["abandon tfm/m1", "retain tfm/m1", f"state rm tfm/m1 {VM}"])
 def test_preview_has_the_name_and_id(captf: CommandLine, case: Case, words: str) -> None:
+    if words.startswith("abandon"):
+        case.delete()
     preview = captf.run(*words.split()).text
     assert SHOWN in preview
     assert USER_DATA not in preview
@@ -58,6 +60,7 @@ def test_preview_of_a_rescue_has_the_name_and_id(captf: CommandLine, case: Case)
 
 def test_abandon_lists_the_newest_backup_of_a_lost_state(captf: CommandLine, case: Case) -> None:
     case.remove_secrets(case.states())
+    case.delete()
     preview = captf.on(case, "abandon").text
     assert SHOWN in preview
     assert "2 resource instances known" in preview

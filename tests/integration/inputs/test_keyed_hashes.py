@@ -69,7 +69,7 @@ def test_no_hash_on_a_job_confirms_a_guessed_export(kind: str) -> None:
             outputs = OUTPUTS["TerraformCluster"] | {"exports": {"password": password}}
             harness.write_state("TerraformCluster", case.cluster, outputs=outputs)
             case.settle()
-            assert password in case.run_files(case.job("apply"))["terraform.tfvars.json"]
+            assert password.encode() in case.run_files(case.job("apply"))["terraform.tfvars.json"]
             return set(re.findall(r"\b[0-9a-f]{12,}\b", json.dumps(case.job("apply"))))
 
     assert hashes("summer-2026", 0) & hashes("summer-2026", 1) <= hashes("winter-2026", 2)
