@@ -6,7 +6,7 @@ import pytest
 from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
-from tests.chaos.fleet import PLAIN_VMS, SHAPES, Fleet, Shape
+from tests.chaos.fleet import NODE_SECONDS, PLAIN_VMS, SHAPES, WITH_DATA, Fleet, Shape
 from tests.chaos.profile import chaos_profile
 from tests.chaos.test_overlapping_faults import (
     end_faults,
@@ -173,9 +173,16 @@ def test_invariant_fails_without_the_guard(
         fleet.wait_until_pool_is_complete()
 
 
-def test_first_miss_of_a_removed_member_is_retried_without_a_plan(module_env: CheckedEnvironment) -> None:
-    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
+@pytest.mark.parametrize("shape", [PLAIN_VMS, WITH_DATA], ids=lambda shape: shape.name)
+@pytest.mark.parametrize("is_down", [False, True], ids=["Ready", "down"])
+def test_first_miss_of_a_removed_member_is_retried_without_a_plan(
+    module_env: CheckedEnvironment, shape: Shape, is_down: bool
+) -> None:
+    fleet = Fleet(module_env, shape, size=0, members=2)
     kept, removed = fleet.members
+    if is_down:
+        power_off(fleet, removed)
+        fleet.run(2 * NODE_SECONDS)
     renew_token(fleet, POOL_REF)
     fleet.delete_machine(removed)
     delete_server(fleet, removed)

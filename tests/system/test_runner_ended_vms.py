@@ -74,6 +74,12 @@ removed {
   lifecycle { destroy = false }
 }
 """
+MOVED = """
+moved {
+  from = hv_vm.member
+  to   = hv_vm.node
+}
+"""
 
 
 class PoolImage(ModuleImage):
@@ -153,6 +159,16 @@ def test_dependency_drags_no_update_of_an_unknown_type_into_the_second_plan(imag
 
 
 @pytest.mark.long
+def test_member_that_is_left_out_gets_its_new_address_in_the_state(image: PoolImage) -> None:
+    assert image.apply([A]).exit == 0
+    image.mark()
+    image.write_module(MOVED, members=MEMBERS.replace('"member"', '"node"'))
+    assert (image.apply([A, B], os="ubuntu").exit, image.vms(), image.marked()) == (0, {A, B}, {A})
+    blocks = json.loads(image.state_file.read_text())["resources"]
+    assert [block["name"] for block in blocks if block["type"] == "hv_vm"] == ["node"]
+
+
+@pytest.mark.long
 def test_only_an_edit_updates_a_pool_without_machines_in_place(image: PoolImage) -> None:
     assert image.apply([A]).exit == 0
     assert (image.apply([A], keep="existing", suffix="-new").exit, image.vms()) == (0, {A})
@@ -183,8 +199,11 @@ def test_first_miss_offers_no_plan_and_the_retry_removes_the_vanished_member(ima
     (vanished,) = (id_ for id_, name in image.hypervisor.vms().items() if name == B)
     image.hypervisor.delete(vanished)
     image.request["noted"] = []
-    stopped = image.apply([A], suffix="-new")
-    assert ("for the first time" in stopped.error["tail"], "plan" in stopped.result) == (True, False)
+    for ready, is_listed in (([A], False), ([], True)):  # With a Ready Node, only a check may list the VM.
+        image.request["ready"] = ready
+        stopped = image.apply([A], suffix="-new")
+        assert ("for the first time" in stopped.error["tail"], "plan" in stopped.result) == (True, False)
+        assert (MISSING_OUTPUT in image.outputs()) == is_listed
 
     image.request["noted"] = [resource_id(f'module.role.hv_vm.member["{B}"]')]
     assert (image.apply([A], suffix="-new").exit, image.vms()) == (0, {A})

@@ -327,12 +327,18 @@ def test_other_members_follow_the_checks_while_one_is_renamed(harness: Harness) 
     assert (pool.published(), harness.get(POOL, NAME)["status"]["replicas"]) == ({returns}, 1)
 
 
-def test_apply_that_keeps_missing_what_a_refresh_finds_does_not_loop(pool: CloudPool) -> None:
+@pytest.mark.parametrize(("has_new_keys", "applies"), [(False, 1), (True, 3)])
+def test_apply_that_keeps_missing_what_a_refresh_finds_does_not_loop(
+    pool: CloudPool, has_new_keys: bool, applies: int
+) -> None:
+    """With a new key, the apply offers a plan, which the refresh supersedes. Otherwise it has the usual backoff."""
     pool.change(replicas=3)
-    operations = []
-    for _ in range(10):
+    operations: list[str | None] = []
+    for number in range(10):
+        if has_new_keys and operations[-1:] != ["apply"]:
+            set_key(pool, f"rotated-{number}")
         pool.settle()
         operations.append(pool.harness.get(POOL, NAME)["status"].get("activeJob", {}).get("operation"))
         pool.hidden = set(pool.servers) if operations[-1] == "apply" else set()
         pool.tick()
-    assert operations.count("apply") == 3
+    assert operations.count("apply") == applies

@@ -52,6 +52,7 @@ _MOVED = (
 _FIRST_MISS = (
     "for the first time. CAPTF retries, and treats a resource as deleted only if a second Job misses it"
 )
+_NEEDS_CHECK = "for the first time. CAPTF checks whether a running Node is affected, and then retries"
 _EXEMPT = (
     "of a member that is not replaced automatically. Start its VM or move it back. If it was deleted, delete the "
     "member's Machine, which erases its disks"
@@ -170,19 +171,23 @@ class Verification:
     def stop_despite_approval(self, refreshed: RefreshResult) -> Stop | None:
         """Return why an apply stops without offering its plan.
 
-        A first miss is retried without a user, and no approval covers a name that is not accepted.
+        No approval covers a name that is not accepted. A resource that the state does not list as missing is retried
+        without a user, unless changed settings may have caused the miss. A retry cannot rule that out.
         """
         step = self.next_step(refreshed)
-        if isinstance(step, Stop) and step.is_first_miss:
-            return step
-        if not (isinstance(step, Stop) and refreshed.renamed):
+        if not isinstance(step, Stop):
             return None
-        if step.is_about_names:
+        if step.is_first_miss or (step.is_about_names and refreshed.renamed):
             return step
-        renamed = join_limited(sorted(refreshed.renamed), 100)
-        return step._replace(
-            effect=f"{step.effect}, and no plan can be approved while {renamed} has another name"
-        )
+        if refreshed.renamed:
+            renamed = join_limited(sorted(refreshed.renamed), 100)
+            return step._replace(
+                effect=f"{step.effect}, and no plan can be approved while {renamed} has another name"
+            )
+        if not refreshed.newly_missing or self._stop_for_another_account(refreshed):
+            return None
+        concerns_node = refreshed.of_nodes(step.addresses, (*self.ready, *self.exempt))
+        return step if concerns_node else step._replace(detail=_NEEDS_CHECK)
 
     def _stop(self, refreshed: RefreshResult) -> Stop | None:
         """Return the first reason why the resources that a refresh did not find may still exist, if there is one."""
