@@ -16,6 +16,7 @@ from captf_controllers.runner.plan.summary import Plan, parse_plan
 
 OLD, NEW, REMOVED = "workers-bbbbb", "workers-ccccc", "workers-ddddd"
 VM, DISK, BOX = (f'{block}["{OLD}"]' for block in ("hv_vm.node", "hv_disk.data", "acme_box.node"))
+SEED_VM = f'hv_vm.cloud_init["{OLD}"]'
 REPLACE = "delete,create"
 TOKEN = "#cloud-config\n# token\n"
 Item = dict[str, Any]
@@ -60,7 +61,10 @@ WITH_MACHINES: dict[str, tuple[list[Item], list[str], list[str]]] = {
     "replacement of an unknown type": ([forced(BOX, TOKEN)], [BOX], []),
     "data disk of a VM that ignores changes": ([RUNS, forced(DISK)], [DISK], []),
     "data disk that the module has dropped": ([RUNS, change(DISK, "delete")], [DISK], []),
-    "update of a disk alone": ([RUNS, change(DISK, "update")], [], []),
+    "update of a disk alone": ([RUNS, change(DISK, "update")], [DISK], []),
+    "update of a DNS record alone": ([RUNS, change(f'hv_record.node["{OLD}"]', "update")], [], []),
+    "update of a value in the state": ([RUNS, change(f'terraform_data.node["{OLD}"]', "update")], [], []),
+    "update of a VM in a block named cloud_init": ([change(SEED_VM, "update")], [SEED_VM], []),
     "tainted VM": ([change(VM, REPLACE, "replace_because_tainted")], [], []),
     "data disk of a VM that is created again": ([change(VM, "create"), forced(DISK)], [DISK], []),
     "seed of a VM that is created again": ([change(VM, "create"), forced(DISK, TOKEN)], [], []),

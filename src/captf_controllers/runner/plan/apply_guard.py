@@ -22,8 +22,8 @@ from captf_controllers.runner.plan.members import (
     names_in,
     provider_ids,
 )
-from captf_controllers.runner.plan.provider_table import is_group, is_storage
-from captf_controllers.runner.plan.resource_types import without_keys
+from captf_controllers.runner.plan.provider_table import holds_nothing, is_group, is_storage
+from captf_controllers.runner.plan.resource_types import is_state_only, without_keys
 from captf_controllers.runner.plan.summary import Change, Plan, normalise_marker
 
 
@@ -80,6 +80,7 @@ class ApplyGuard:
         changes = [one for one in member.changes if not (one.noop or one.tainted or one.deposed)]
         ending = [one for one in changes if one.key in guarded]
         replacements = [one for one in changes if one.is_replacement]
+        updates = [one for one in changes if one.actions == ("update",)]
         # An import cannot be left out. Neither can the removal of an instance: the outputs would no longer list it.
         if any(one.imported for one in member.changes) or member.loses_instance:
             return []
@@ -87,7 +88,7 @@ class ApplyGuard:
             return [one for one in ending if one.is_replacement]
         if self.keep.has_machines and any(one.is_removal for one in ending):
             return changes  # A member that keeps a resource does not get its successor either.
-        if ending or replacements or any(one.actions == ("update",) for one in member.instances):
+        if ending or replacements or any(map(_may_disturb, updates)):
             # A creation may finish a failed apply.
             return [one for one in changes if one.is_replacement or one.actions == ("update",)]
         return []
@@ -130,6 +131,13 @@ class ApplyGuard:
 
 def _keys(changes: Iterable[Change]) -> set[tuple[str, str]]:
     return {change.key for change in changes}
+
+
+def _may_disturb(update: Change) -> bool:
+    """Return whether an update may affect a running member. Some platforms stop a VM to change its disk or its port."""
+    return update.has_vm_type or not (
+        holds_nothing(update.type, update.block_name) or is_state_only(update.name)
+    )
 
 
 def _is_forced_by(change: Change, forms: Sequence[str]) -> bool:
