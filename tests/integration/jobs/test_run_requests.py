@@ -224,7 +224,7 @@ def test_retry_repeats_a_remediation_that_reached_its_limit(cluster_case: Case) 
     assert case.job("apply")
 
 
-def test_requests_wait_for_the_approval_of_a_plan(cluster_case: Case) -> None:
+def test_only_a_retry_waits_for_the_approval_of_a_plan(cluster_case: Case) -> None:
     case = cluster_case
     case.provision()
     case.spec(variables={"size": 2})
@@ -233,10 +233,14 @@ def test_requests_wait_for_the_approval_of_a_plan(cluster_case: Case) -> None:
     request(case, "retry")
     finish(case, "blocked", plan=PLAN, steps=("init", "validate", "plan"))
     assert "needs approval" in entry(case, "retry")["message"]
-    for type_ in ("retry", "refresh", "drift"):
-        assert request(case, type_, "2") == "Blocked"
-        assert entry(case, type_)["message"].startswith("A plan must be approved first")
+    assert request(case, "retry", "2") == "Blocked"
+    assert entry(case, "retry")["message"].startswith("A plan must be approved first")
+    for type_ in ("refresh", "drift"):
+        assert request(case, type_) == "Running"
+        finish(case)
+        assert entry(case, type_)["phase"] == "Succeeded"
     assert is_idle(case)
+    assert case.status_and_reason("ApplyJobSucceeded") == "False/DestructivePlanBlocked"
 
 
 @pytest.mark.parametrize(
