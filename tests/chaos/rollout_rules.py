@@ -27,27 +27,22 @@ def check_only_an_edit_adds_an_extra_member(env: CloudEnvironment, reconcile: Re
 
 
 def check_removal_keeps_the_capacity(env: CloudEnvironment, reconcile: Reconcile) -> None:
-    """A rollout removes a working member only if enough others work. A scale-in may spare a silent one with data."""
+    """A rollout or a scale-in removes a working member only if enough others work."""
     if (replicas := _replicas(env, reconcile)) is None:
         return
-    members = _live_members(env)
-    ready = members & env.ready_machines()
+    ready = _live_members(env) & env.ready_machines()
     for ref in _removed(env, reconcile):
-        if env.node_status(ref) != "True":
-            continue
-        is_rollout = _is_due(env, reconcile, ref) and len(members) <= replicas
-        kept = ready if is_rollout else ready | (members & env.cloud.keeps_data)
-        assert len(kept) >= replicas, f"the pool removes {ref.name}, and keeps only {sorted(kept)}"
+        if env.node_status(ref) == "True":
+            assert len(ready) >= replicas, f"the pool removes {ref.name}, and keeps only {sorted(ready)}"
 
 
 def check_silence_selects_no_member_with_data(env: CloudEnvironment, reconcile: Reconcile) -> None:
-    """Unless a rollout replaces it, a silent member with data disks is removed only after all working members."""
-    if _replicas(env, reconcile) is None:
+    """Unless a rollout replaces it, a silent member with data disks is removed only by a scale-in to zero."""
+    if not _replicas(env, reconcile):
         return
-    working = _live_members(env) & env.ready_machines()
     for ref in _removed(env, reconcile):
         has_data = env.cloud.modules[POOL_REF].has_data and node_name(env.peek(MACHINE, ref.name) or {})
-        if has_data and env.node_status(ref) != "True" and working:
+        if has_data and env.node_status(ref) != "True":
             assert _is_due(env, reconcile, ref), (
                 f"the pool erases the data of {ref.name} because its Node is down"
             )

@@ -143,7 +143,7 @@ def _waiting_for(view: MemberView) -> str:
     if view.awaits_node and not node_name(view.machine or {}):
         return (
             f"The instance of member {name} is older than its Machine and has no Node, so no health check replaces it. "
-            "Restart its kubelet, which registers the Node again"
+            "Restart its kubelet, which registers the Node again, or delete the Machine, which erases its disks"
         )
     return f"Waiting for the Node of Machine {name} to become Ready"
 

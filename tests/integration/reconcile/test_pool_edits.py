@@ -12,8 +12,10 @@ from tests.support.pool_machines import MEMBER, NAME, POOL
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.canonical import canonical
+from captf_controllers.api.kinds import MACHINE
 from captf_controllers.api.owner import Owner
 from captf_controllers.capi.node_health import is_node_ready
+from captf_controllers.controllers.pool_machine import release_member
 from captf_controllers.jobs.views import fingerprint
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.model import Ledger
@@ -272,3 +274,51 @@ def test_pause_removes_the_extra_member(harness: Harness) -> None:
     pool.edit(rolloutStrategy="OnDelete")
     roll(pool, 8)
     assert pool.destroyed == [extra]
+
+
+@pytest.mark.parametrize("strategy", ["OnDelete", None])
+def test_pause_keeps_the_old_members_if_the_extra_one_has_data_disks_and_is_silent(
+    harness: Harness, strategy: str | None
+) -> None:
+    pool = start(harness, **DATA_DISKS)
+    extra = add_extra_member(pool, **NEW_OS)
+    pool.set_conditions(extra, NodeReady=SILENT)
+    pool.edit(rolloutStrategy=strategy)
+    pool.run(6, seconds=3600)
+    assert (pool.terminating(), pool.destroyed) == ([], [])
+    assert f"The Node of Machine {extra} is down" in pool.condition()[1]
+    pool.delete_machine(extra)
+    pool.run_until_ready()
+    assert (pool.destroyed, len(pool.servers)) == ([extra], REPLICAS)
+
+
+def test_adoption_during_a_broken_rollout_keeps_the_old_members(harness: Harness) -> None:
+    pool = start(harness, **DATA_DISKS)
+    old = set(pool.servers)
+    broken = add_extra_member(pool, variables={"os": BROKEN_OS})
+    spec = harness.get(POOL, NAME)["spec"]
+    pool.edit(deletionPolicy="Retain")
+    harness.delete(POOL, NAME)
+    pool.settle()
+    harness.step()
+    for name, member in pool.members().items():
+        release_member(pool.client, member)
+        pool.delete(MACHINE, name)
+        pool.remove_machine(name)
+
+    fields = {name: spec[name] for name in ("machinePoolMachines", "rolloutStrategy", "variables")}
+    harness.add(POOL, NAME, adoptRetainedState=True, **fields)
+    pool.change(replicas=REPLICAS, failureDomains=["a"], template={"spec": {"version": "v1.33.0"}})
+    pool.settle()
+    pool.settle()
+    pool.create_machines()
+    pool.settle()
+    assert pool.terminating() == []
+    for name in old:
+        pool.join(name)
+        pool.settle()
+    assert pool.terminating() == []
+    assert f"The instance of member {broken} is older than its Machine" in pool.condition()[1]
+    pool.delete_machine(broken)
+    pool.run_until_ready(seconds=601)
+    assert (pool.destroyed, pool.servers.keys()) == ([broken], old)

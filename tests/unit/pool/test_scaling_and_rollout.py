@@ -64,6 +64,29 @@ def test_silent_member_with_data_is_removed_last_unless_it_is_outdated_or_marked
     assert list(decide(members, 0, []).remove) == [one.name for one in members]
 
 
+@pytest.mark.parametrize(
+    ("replicas", "removed"),
+    [
+        (5, ["marked"]),
+        (4, ["marked", "never joined"]),
+        (3, ["marked", "never joined"]),
+        (2, ["marked", "never joined"]),
+        (1, ["marked", "never joined", "newer"]),
+    ],
+)
+def test_scale_in_removes_no_working_member_in_place_of_a_silent_one_with_data(
+    replicas: int, removed: list[str]
+) -> None:
+    members = [
+        Member(name="marked", ready=True, marked=True),
+        Member(name="never joined"),
+        Member(name="newer", ready=True, created=2),
+        Member(name="older", ready=True, created=1),
+        *(Member(name=name, protected=True) for name in ("silent", "also silent")),
+    ]
+    assert list(decide(members, replicas, []).remove) == removed
+
+
 def test_rollout_waits_while_the_instance_of_its_new_member_is_in_doubt() -> None:
     members = [
         Member(name="old", ready=True, outdated="version"),
