@@ -90,7 +90,9 @@ def with_outdated_members(
         progress = f"Rolling out a new {rolling[0].outdated}: {_count(rolling)} left to replace"
         if is_paused:
             progress += ". The rollout waits until the pool's current spec is applied; see InputsApplied"
-        return condition._replace(message=f"{progress}. {condition.message}")
+        # The message of a True condition would count the extra member, as in "3 of 2 members are ready".
+        details = "" if condition.status == types.TRUE else f". {condition.message}"
+        return condition._replace(message=progress + details)
     if condition.status != types.TRUE:
         return condition
     listed = join_first(sorted(view.name for view in outdated), 3)

@@ -153,7 +153,7 @@ def test_old_member_stays_if_the_edit_is_undone_just_before_its_removal(harness:
     harness.advance(600)
     pool.edit(variables=None)
     harness.reconcile(POOL, NAME)
-    assert "The rollout waits until the pool's current spec is applied" in pool.condition()[1]
+    assert pool.condition()[1].endswith("waits until the pool's current spec is applied; see InputsApplied")
     roll(pool, 10)
     assert pool.destroyed == [extra]
 
