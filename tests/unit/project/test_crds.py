@@ -79,7 +79,7 @@ def test_every_kind_has_a_crd() -> None:
             "TerraformMachine",
             "Cluster Machine Ready Provisioned ProviderID Image* InputsApplied Age Progress*",
         ),
-        ("TerraformMachinePool", "Cluster MachinePool Replicas Ready InputsApplied Age Progress*"),
+        ("TerraformMachinePool", "Cluster MachinePool Replicas Outdated Ready InputsApplied Age Progress*"),
         ("TerraformClusterTemplate", "Image Age"),
         ("TerraformMachineTemplate", "Image Age"),
         ("TerraformMachinePoolTemplate", "Image Age"),
