@@ -57,7 +57,6 @@ def local_env(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalEnviron
     for name, (role, source) in SOURCES.items():
         shutil.copytree(MODULES / role, folder / name)
         (folder / name / "vms.tf").write_text(PROVIDER + source)
-    (folder / "vm" / "override.tf").write_text('output "provider_id" { value = "hv://${hv_vm.this.id}" }')
     modules = {}
     runtimes = {}
     for runtime, binary in (("default", find_runtime()), ("tofu", require("tofu"))):
@@ -161,7 +160,7 @@ def test_shared_vm_is_reported_and_survives_the_advice(user: Administrator) -> N
     user.hypervisor.inject("m2", "shared")
     second = user.machine("m2")
     second.wait_ready()
-    assert "hv://100 also belongs to TerraformMachine m1" in second.wait_event("ConditionChanged")
+    assert "also belongs to TerraformMachine m1" in second.wait_event("ConditionChanged")
     assert user.hypervisor.vms() == {100: "m2"}
 
     assert "Deleting either Machine can drain" in user.why(first)["findings"][0]["message"]
@@ -172,7 +171,7 @@ def test_shared_vm_is_reported_and_survives_the_advice(user: Administrator) -> N
     assert (user.hypervisor.vms(), user.why(second)["healthy"]) == ({100: "m2"}, True)
     second.touch()
     second.wait(
-        lambda _: "hv://100" not in second.condition("OutputsValid").get("message", ""), "has no warning"
+        lambda _: "also belongs" not in second.condition("OutputsValid").get("message", ""), "has no warning"
     )
 
 

@@ -238,7 +238,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (causes.SHARED_INSTANCE, ""): Advice(
         do.GIVE_UP_SHARED_INSTANCE,
         title="another machine has the same instance",
-        ends="only one machine has this provider ID",
+        ends="only one machine has this instance",
     ),
     ("JobRunning", ""): Advice(do.FOLLOW_LOGS, do.DESCRIBE_POD, do.STOP_JOB, do.UNLOCK),
     ("RunLeaseLive", ""): Advice(do.SHOW_LEASE, ends="that Job and its pods have finished"),

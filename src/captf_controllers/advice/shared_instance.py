@@ -12,7 +12,7 @@ from captf_controllers.advice.messages import NAMES_SHOWN
 from captf_controllers.api import conditions as types
 from captf_controllers.api import reasons
 from captf_controllers.capi.node_health import owner_condition
-from captf_controllers.json_paths import mapping_at
+from captf_controllers.json_paths import text_at
 from captf_controllers.text import join_first
 from captf_runtime.objects import Object, is_deleting, name_of
 
@@ -20,32 +20,31 @@ from captf_runtime.objects import Object, is_deleting, name_of
 _FOUND = (reasons.HEALTHY, reasons.INSTANCE_STOPPED, reasons.INSTANCE_UNHEALTHY)
 
 
-def provider_id_of(machine: Object) -> str:
-    """Return `spec.providerID`, or "" if it is not set yet."""
-    return str(mapping_at(machine, "spec").get("providerID") or "")
+def instance_keys(machine: Object) -> set[str]:
+    """Return the values that identify a machine's instance: its provider ID, and the hash of the VM in its state."""
+    return {text_at(machine, "spec", "providerID"), text_at(machine, "status", "instanceHash")} - {""}
 
 
 def machines_sharing_instance(machine: Object, candidates: Iterable[Object]) -> list[str]:
-    """Return the sorted names of the other TerraformMachines that have this machine's provider ID and an instance.
+    """Return the sorted names of the other TerraformMachines that have this machine's instance.
 
     Some platforms reuse the ID of a deleted instance, so a machine counts only if its last check has found the
     instance. A terminating machine does not count either.
     """
-    provider_id = provider_id_of(machine)
+    own = instance_keys(machine)
     return sorted(
         name_of(other)
         for other in candidates
-        if provider_id
-        and provider_id_of(other) == provider_id
+        if own & instance_keys(other)
         and name_of(other) != name_of(machine)
         and not is_deleting(other)
         and owner_condition(other, types.INFRASTRUCTURE_HEALTHY).get("reason") in _FOUND
     )
 
 
-def shared_instance_message(machine: Object, others: Sequence[str]) -> str:
+def shared_instance_message(others: Sequence[str]) -> str:
     """Describe the conflict with the result of `machines_sharing_instance`."""
     return (
-        f"The provider ID {provider_id_of(machine)} also belongs to TerraformMachine "
-        f"{join_first(others, NAMES_SHOWN)}. Deleting either Machine can drain the Node of the other"
+        f"The instance also belongs to TerraformMachine {join_first(others, NAMES_SHOWN)}. Deleting either Machine "
+        "can drain the Node of the other"
     )

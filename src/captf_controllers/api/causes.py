@@ -21,7 +21,7 @@ AWAITING_NODE: Final = "AwaitingNode"
 ENDS_VMS: Final = "EndsVMs"
 
 # OutputsValid and Deleting
-#: Another machine of the cluster has the same provider ID.
+#: Another machine of the cluster has the same instance.
 SHARED_INSTANCE: Final = "SharedInstance"
 
 # MemberNotReady

@@ -78,6 +78,10 @@ class TerraformMachineStatus(WorkspaceStatus, frozen=True):
     interruptible: Annotated[
         bool | None, doc("True if the provider may stop the instance at any time, as with a spot instance.")
     ] = None
+    instance_hash: Annotated[
+        str | None,
+        text("Identifies the VM in the state. Two machines with the same value have the same VM.", 1, 64),
+    ] = None
     provisioned_resources: Annotated[
         int | None, integer("The number of resources in the state when the machine was provisioned.", 1)
     ] = None

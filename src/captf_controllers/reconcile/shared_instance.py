@@ -7,7 +7,7 @@ from contextlib import suppress
 
 from captf_controllers import delays
 from captf_controllers.advice.messages import NAMES_SHOWN
-from captf_controllers.advice.shared_instance import machines_sharing_instance, provider_id_of
+from captf_controllers.advice.shared_instance import machines_sharing_instance
 from captf_controllers.api import causes, reasons
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.jobs.blocker import Blocker
@@ -16,19 +16,19 @@ from captf_controllers.reconcile.environment import Environment
 from captf_controllers.state.missing import missing_in
 from captf_controllers.text import join_first
 from captf_runtime.client.errors import NotFound
-from captf_runtime.objects import Object, name_of, namespace_of
+from captf_runtime.objects import name_of, namespace_of
 
-#: The most machines with the same provider ID that one reconcile reads. If a module has a constant ID, each machine
-#: would otherwise read all others.
+#: The most machines with the same instance that one reconcile reads. If a module has a constant provider ID, each
+#: machine would otherwise read all others.
 _MAX_SHARING_MACHINES = 10
 
 
-def find_sharing_machines(env: Environment, machine: Object) -> list[str]:
+def find_sharing_machines(env: Environment, evidence: Evidence) -> list[str]:
     """Return the first names of `machines_sharing_instance`, without a request."""
+    # The stored status lacks the hash after a failed apply, and in the first reconcile after a move.
+    machine = evidence.obj | {"status": {"instanceHash": evidence.state.vm_hash if evidence.state else ""}}
     candidates = []
-    for name in heapq.nsmallest(
-        _MAX_SHARING_MACHINES, set(env.same_provider_id(machine)) - {name_of(machine)}
-    ):
+    for name in heapq.nsmallest(_MAX_SHARING_MACHINES, set(env.same_instance(machine)) - {name_of(machine)}):
         with suppress(NotFound):
             candidates.append(env.cache.get(TERRAFORM_MACHINE, name, namespace_of(machine)))
     return machines_sharing_instance(machine, candidates)[:NAMES_SHOWN]
@@ -42,10 +42,8 @@ def hold_shared_instance(env: Environment, evidence: Evidence, health: str) -> B
     has_lost_instance = missing_in(evidence.state).addresses or health == reasons.INSTANCE_TERMINATED
     if evidence.destroy_confirmed or has_lost_instance:
         return None
-    if not (others := find_sharing_machines(env, evidence.obj)):
+    if not (others := find_sharing_machines(env, evidence)):
         return None
-    detail = (
-        f"the provider ID {provider_id_of(evidence.obj)} also belongs to TerraformMachine "
-        f"{join_first(others, NAMES_SHOWN)}, whose instance the destroy would delete"
-    )
+    listed = join_first(others, NAMES_SHOWN)
+    detail = f"the destroy would delete an instance that also belongs to TerraformMachine {listed}"
     return Blocker(causes.SHARED_INSTANCE, detail, delays.STATE)

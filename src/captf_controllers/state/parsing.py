@@ -27,6 +27,7 @@ from captf_controllers.api import names, reasons, storage_keys
 from captf_controllers.runner import keys
 from captf_controllers.runner.state.chunks import CHUNK_BYTES, unpack
 from captf_controllers.state.quoted_secrets import find_quoted_secrets
+from captf_controllers.state.vm_hash import hash_vm
 from captf_runtime.objects import Object, annotations_of, name_of
 
 DATA_KEY: Final = keys.STATE_DATA
@@ -110,6 +111,7 @@ class State:
         surplus: The number of trailing chunks that are left over from an older, larger state.
         decompressed_bytes: The size of the JSON document.
         quoted_secrets: The values of sensitive attributes that occur in the exports or in the text of the health.
+        vm_hash: Identifies the first VM, or is "". See `hash_vm`.
     """
 
     serial: int
@@ -123,6 +125,7 @@ class State:
     surplus: int = 0
     decompressed_bytes: int = 0
     quoted_secrets: frozenset[str] = field(default=frozenset(), repr=False)
+    vm_hash: str = ""
 
     @property
     def size_warning(self) -> str:
@@ -384,6 +387,7 @@ class _Output(Entry):
 
 class _Resource(Entry):
     mode: str = ""
+    type: str = ""
     instances: msgspec.Raw = msgspec.Raw(b"[]")
 
 
@@ -435,6 +439,7 @@ def parse_payload(payload: Payload) -> State:
             StateProblem.UNSUPPORTED_VERSION,
             f"the state in Secret {name_of(base)} has {found}, but CAPTF reads only version 4",
         )
+    managed = [resource for resource in document.resources or () if resource.mode == "managed"]
     return State(
         serial=document.serial,
         lineage=document.lineage,
@@ -445,13 +450,14 @@ def parse_payload(payload: Payload) -> State:
                 for name, output in (document.outputs or {}).items()
             }
         ),
-        managed_resources=sum(1 for resource in document.resources or () if resource.mode == "managed"),
+        managed_resources=len(managed),
         secrets=tuple(metadata_of(secret) for secret in payload.secrets),
         bytes=payload.size,
         inputs_hash=annotations_of(base).get(storage_keys.INPUTS_HASH, ""),
         surplus=surplus,
         decompressed_bytes=len(content),
         quoted_secrets=_quoted_secrets(document),
+        vm_hash=hash_vm((resource.type, resource.instances) for resource in managed),
     )
 
 

@@ -5,9 +5,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
+from tests.support import state_secrets
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
+from tests.support.vm_states import vm_state, write_vm_state
 
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 
@@ -19,7 +21,7 @@ def case(machine_case: Case) -> Case:
     machine_case.provision()
     harness.provisioned(machine_case.kind, "twin")
     harness.restart()
-    harness.env = replace(harness.env, same_provider_id=lambda _: [machine_case.name, "twin"])
+    harness.env = replace(harness.env, same_instance=lambda _: [machine_case.name, "twin"])
     machine_case.delete()
     return machine_case
 
@@ -63,3 +65,23 @@ def test_each_step_ends_the_hold(case: Case, captf: CommandLine, step: str) -> N
             case.harness.client.delete(TERRAFORM_MACHINE, "twin", TEAM, propagation_policy="Background")
     case.settle()
     assert case.released if step in ("retain", "abandon") else case.job("destroy")
+
+
+@pytest.mark.parametrize(("vm_id", "held"), [("4711", True), ("4712", False)])
+def test_states_show_the_shared_vm_of_machines_with_different_provider_ids(
+    machine_case: Case, vm_id: str, held: bool
+) -> None:
+    case, harness = machine_case, machine_case.harness
+    case.provision()
+    write_vm_state(case)
+    harness.provisioned(case.kind, "twin")
+    payload = state_secrets.payload(vm_state(case, harness.serial(case.kind, "twin") + 1, vm_id))
+    harness.write_state(case.kind, "twin", cluster=case.cluster, payload=payload)
+    harness.settle(case.kind, "twin")
+    for provider_id in (None, "captf://twin"):
+        harness.patch(case.kind, "twin", {"spec": {"providerID": provider_id}})
+    harness.restart()
+    harness.env = replace(harness.env, same_instance=lambda _: [case.name, "twin"])
+    case.delete()
+    case.settle()
+    assert (case.jobs("destroy") == []) == held

@@ -57,7 +57,7 @@ def with_unverified_health(inspection: Inspection, finding: Finding) -> Finding:
 
 
 def shared_instance(inspection: Inspection) -> Iterator[Finding]:
-    """Yield a finding if another healthy machine has the provider ID of this one.
+    """Yield a finding if another healthy machine has the instance of this one.
 
     The machines are listed, because the controller reports the conflict on the older machine only at its next check.
     """
@@ -73,7 +73,7 @@ def shared_instance(inspection: Inspection) -> Iterator[Finding]:
         problem = recorded.finding if recorded and recorded.cause == causes.SHARED_INSTANCE else ""
     else:
         others = machines_sharing_instance(inspection.obj, machines)
-        problem = shared_instance_message(inspection.obj, others) if others else ""
+        problem = shared_instance_message(others) if others else ""
     if problem:
         yield observed(inspection, causes.SHARED_INSTANCE, f"{problem}.\n{_WHICH_MACHINE}")
 
