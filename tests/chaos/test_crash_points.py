@@ -143,10 +143,17 @@ class ManagerAdmittingServer(AdmittingApiServer):
     """Sends only the manager's requests through the webhooks. The scenarios take shortcuts that the webhooks deny."""
 
     def admit(
-        self, kind: Kind, new: Object | None, old: Object | None, user: str, options: Object | None = None
+        self,
+        kind: Kind,
+        new: Object | None,
+        old: Object | None,
+        user: str,
+        options: Object | None = None,
+        *,
+        by_name: bool = True,
     ) -> None:
         if user == MANAGER:
-            super().admit(kind, new, old, user, options)
+            super().admit(kind, new, old, user, options, by_name=by_name)
 
 
 class AdmittingHarness(Harness):
@@ -373,6 +380,7 @@ def _describe_secret(case: Case, secret: Object) -> Object:
 
 
 _VOLATILE_ANNOTATIONS = {
+    storage_keys.RETAINED_AT,
     storage_keys.STATE_BACKUP_TAKEN_AT,
     storage_keys.STATE_BACKUP_SOURCE_JOB,
     ledger_keys.JOB,

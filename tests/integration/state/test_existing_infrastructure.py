@@ -236,7 +236,7 @@ def test_apply_that_starts_during_the_prompt_cancels_the_push(
 def test_push_ends_the_hold_of_a_deletion(case: Case, push: Callable[[], str]) -> None:
     case.provision()
     case.delete()
-    assert "its state is readable" in push()
+    assert "must be a copy of its current state" in push()
     case.remove_secrets(case.states())
     assert "the destroy starts when the state is readable again" in push()
     restored(case)
