@@ -1,4 +1,4 @@
-"""Finds the owner reference because of which the garbage collector may have deleted a Machine or a MachinePool.
+"""Finds the owner reference because of which the garbage collector may have deleted a Cluster API owner.
 
 Cluster API passes such a deletion on to the infrastructure object, whose own reference is valid.
 """
@@ -14,6 +14,7 @@ from captf_controllers.api.names import is_valid_object_name, label_value
 from captf_controllers.capi.node_health import node_name
 from captf_controllers.capi.owners import owner_reference
 from captf_controllers.jobs.views import list_jobs
+from captf_controllers.json_paths import at
 from captf_controllers.observe.evidence import Evidence
 from captf_runtime.client.errors import Forbidden, NotFound
 from captf_runtime.client.verbs import Verbs
@@ -23,16 +24,32 @@ from captf_runtime.objects import Kind, Object, is_deleting, labels_of, namespac
 def find_outdated_reference(client: Verbs, evidence: Evidence) -> str:
     """Return the kind and name in a reference above the object's owner whose UID may no longer exist, or "".
 
-    Only a terminating owner in a live Cluster is checked.
+    Only a terminating owner is checked.
     """
     owner, cluster = evidence.owners.owner, evidence.owners.cluster
-    if owner is None or cluster is None or is_deleting(cluster) or not is_deleting(owner):
+    if owner is None or cluster is None or not is_deleting(owner):
         return ""
+    if is_deleting(cluster):
+        return _reference_of_restored_cluster(client, evidence, cluster)
     if any(owner_reference(owner, kind) for kind in (CLUSTER, *MACHINE_OWNER_KINDS)):
         return _follow_references(client, owner, cluster, MACHINE_OWNER_KINDS)
     if evidence.kind == TERRAFORM_MACHINE:
         return _unconfirmed_reference(client, evidence, owner)
     return ""
+
+
+def _reference_of_restored_cluster(client: Verbs, evidence: Evidence, cluster: Object) -> str:
+    """Check the reference of a terminating Cluster to the object of another tool, such as Rancher or Crossplane.
+
+    An ordinary deletion of that owner leaves the reference outdated too. After a restore, however, the garbage
+    collector deletes the Cluster before it is provisioned again, although an earlier object has applied.
+    """
+    references = owner_references(cluster)
+    if not references or at(cluster, "status", "initialization", "infrastructureProvisioned"):
+        return ""
+    if not evidence.ledger.is_annotated or _has_own_apply(client, evidence):
+        return ""
+    return f"{references[0].kind} {references[0].name}"
 
 
 def _follow_references(client: Verbs, obj: Object, cluster: Object, kinds: Sequence[Kind]) -> str:
@@ -89,7 +106,9 @@ def _has_never_joined(client: Verbs, evidence: Evidence, machine: Object) -> boo
 
     A restored Machine has no `nodeRef` either, but the Job of its apply belongs to an earlier UID.
     """
-    if node_name(machine):
-        return False
+    return not node_name(machine) and _has_own_apply(client, evidence)
+
+
+def _has_own_apply(client: Verbs, evidence: Evidence) -> bool:
     jobs = list_jobs(client, evidence.namespace, evidence.kind.kind, evidence.name, uid=evidence.uid)
     return any(job.op == "apply" for job in jobs)

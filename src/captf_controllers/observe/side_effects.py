@@ -2,7 +2,7 @@
 
 Kubernetes sets the same `deletionTimestamp` whether a user, Cluster API, the CRD finalizer or the garbage collector
 deletes an object. Only the first two are requests to destroy infrastructure. The functions here recognise the other
-two from the CRDs and from the object's owner. `deletion_cause` gathers their arguments.
+two from the CRDs and from the object's owner. `deletion.cause` gathers their arguments.
 """
 
 from __future__ import annotations
@@ -73,8 +73,8 @@ class Ownership:
         owner: kind and name of that owner, such as `Machine m1`.
         missing: no object has the UID in the reference.
         replaced: an object with that name and another UID exists, is not terminating, and refers to this object.
-        outdated_above: the owner is terminating in a live Cluster, and a reference above it may name an earlier UID
-            of this object, such as `MachineSet workers`.
+        outdated_above: the owner is terminating, and a reference above it may name an earlier UID of this
+            object, such as `MachineSet workers`.
         verified: the controller has seen this object together with its owner before.
         restored_secrets: the object's Secrets are owned by an earlier object with the same name.
     """

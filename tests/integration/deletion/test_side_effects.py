@@ -386,6 +386,32 @@ def test_a_machine_whose_machine_set_is_not_restored_yet_is_held(machine_case: C
     assert_held(case, "StaleOwnerReference")
 
 
+@pytest.mark.parametrize("cluster", ["restored", "restored and provisioned again", "new"])
+def test_garbage_collection_of_a_restored_cluster_is_held(case: Case, cluster: str) -> None:
+    harness = case.harness
+    if cluster == "new":
+        case.provision()
+    else:
+        restore_with_stale_owner(case, with_owner=True)
+        repair_owner_reference(case)
+        case.settle()
+    initialization = {"infrastructureProvisioned": cluster == "restored and provisioned again"}
+    status = {"status": {"initialization": initialization}}
+    harness.client.patch(CLUSTER, case.cluster, status, TEAM, subresource="status")
+    reference = {"apiVersion": "example.com/v1", "kind": "Platform", "name": "site", "uid": "earlier"}
+    harness.client.patch(CLUSTER, case.cluster, {"metadata": {"ownerReferences": [reference]}}, TEAM)
+    owners = [(OWNER_KINDS[case.kind], case.name), (CLUSTER, case.cluster)]
+    for kind, name in owners:
+        harness.client.patch(kind, name, {"metadata": {"finalizers": ["cluster.x-k8s.io/test"]}}, TEAM)
+    delete_from_the_top(case, owners)
+    if cluster == "restored":
+        assert_held(case, "StaleOwnerReference")
+        assert "an earlier UID of Platform site" in case.message("Paused")
+    else:
+        case.settle()
+        assert case.job("destroy")
+
+
 def join_talos_control_plane(harness: Harness, machine: str, uid: str) -> None:
     """Give a Machine an owner of a kind that the manager may not read."""
     reference = {
