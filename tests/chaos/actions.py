@@ -248,8 +248,12 @@ def delete_owner(env: CheckedEnvironment, ref: ObjectRef) -> None:
     env.remove(OWNER_KINDS[ref.kind], ref.name)
 
 
-def replace_with_manifest(env: CheckedEnvironment, ref: ObjectRef) -> None:
-    """Send the request of `kubectl replace`. If a manager admits it, the same manager then reconciles the object."""
+def replace_with_manifest(env: CheckedEnvironment, ref: ObjectRef, *, owner_returns: bool = True) -> None:
+    """Send the request of `kubectl replace`. If a manager admits it, the same manager then reconciles the object.
+
+    Args:
+        owner_returns: Cluster API sets the owner reference again, which it does not do during a pause.
+    """
     if (obj := env.object_of(ref)) is None:
         return
     kept = ("name", "namespace", "labels", "resourceVersion")
@@ -261,7 +265,7 @@ def replace_with_manifest(env: CheckedEnvironment, ref: ObjectRef) -> None:
     if env.server.webhooks_respond:
         advance_time(env, ref, 10)  # The cache may lag.
         env.checked_reconcile(ref)
-    if env.object_of(ref) is not None and not owner_references(env.object_of(ref) or {}):
+    if owner_returns and (replaced := env.object_of(ref)) and not owner_references(replaced):
         patch(env, ref, {"metadata": {"ownerReferences": obj["metadata"].get("ownerReferences")}})
 
 

@@ -64,6 +64,16 @@ def test_replacement_during_a_deletion_keeps_the_finalizer(
     assert env.has_finalizer(ref)
 
 
+def test_replacement_during_a_pause_does_not_hide_the_next_one(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.cluster_ready)
+    actions.pause_cluster(env, CLUSTER_REF, True)
+    actions.replace_with_manifest(env, CLUSTER_REF, owner_returns=False)
+    with env.manager_down():
+        actions.delete_directly(env, CLUSTER_REF)
+        actions.replace_with_manifest(env, CLUSTER_REF, owner_returns=False)
+    assert env.has_finalizer(CLUSTER_REF)
+
+
 @pytest.mark.parametrize("kind", get_args(actions.OwnerKind))
 def test_restore_with_an_old_owner_destroys_nothing(env: CheckedEnvironment, kind: actions.OwnerKind) -> None:
     starting_points.reset(env, starting_points.all_ready)
