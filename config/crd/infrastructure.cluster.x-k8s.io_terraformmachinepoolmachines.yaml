@@ -255,13 +255,6 @@ spec:
                 type: string
                 maxLength: 128
                 minLength: 1
-              unansweredJob:
-                description: The Job whose request to create the instance got no response, so that an untracked
-                  VM may exist. The member is neither retried nor deleted until its annotation captf.io/confirm-no-resources
-                  names this Job.
-                type: string
-                maxLength: 63
-                minLength: 1
             default: {}
         required:
         - spec

@@ -90,15 +90,6 @@ class TerraformMachinePoolMachineStatus(Wire, frozen=True):
         MemberFailure | None,
         doc("Set while the creation or the destroy of the member's instance is retried."),
     ] = None
-    unanswered_job: Annotated[
-        str | None,
-        text(
-            "The Job whose request to create the instance got no response, so that an untracked VM may exist. The "
-            "member is neither retried nor deleted until its annotation captf.io/confirm-no-resources names this Job.",
-            1,
-            63,
-        ),
-    ] = None
     drained: Annotated[
         bool | None,
         doc("True once Cluster API has drained the member's Node. The next apply destroys the instance."),

@@ -130,9 +130,10 @@ class MemberClient:
         if storage_keys.AWAITS_NODE in annotations_of(obj) and not view.awaits_node:
             metadata["annotations"] = dict(annotations_of(obj))
             del metadata["annotations"][storage_keys.AWAITS_NODE]
-        if view.has_used_confirmation:
-            metadata["annotations"] = dict(metadata["annotations"])
-            del metadata["annotations"][keys.CONFIRM_NO_RESOURCES]
+        if keys.CONFIRM_NO_RESOURCES in annotations_of(obj) and not view.unanswered_job:
+            # A later Job may get the name of the confirmed one.
+            used = (keys.CONFIRM_NO_RESOURCES, storage_keys.UNANSWERED_JOB)
+            metadata["annotations"] = {k: v for k, v in metadata["annotations"].items() if k not in used}
         if not is_deleting(obj):  # A restore can drop the finalizer and leaves an outdated owner UID.
             metadata["finalizers"] = list(dict.fromkeys([*finalizers_of(obj), finalizers.POOL_MACHINE]))
             references = owner_references(obj)

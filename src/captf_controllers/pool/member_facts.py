@@ -15,8 +15,9 @@ from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
 
+from captf_controllers.api import annotations as keys
 from captf_controllers.api import conditions as types
-from captf_controllers.api import names, reasons
+from captf_controllers.api import names, reasons, storage_keys
 from captf_controllers.api.canonical import Json
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
 from captf_controllers.api.machinepool import PoolInstance, RolloutStrategy
@@ -27,10 +28,9 @@ from captf_controllers.json_paths import at, integer_at, optional_text_at, strin
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.observe.exemptions import adds_data_disks
 from captf_controllers.pool import module_hashes
-from captf_controllers.runner.report.unanswered import NO_RESPONSE
 from captf_controllers.status.gate import Gate
 from captf_controllers.text import join_first
-from captf_runtime.objects import Object, is_deleting, name_of
+from captf_runtime.objects import Object, annotations_of, is_deleting, name_of
 
 #: The value of `captf_members`: the Kubernetes version and the failure domain of each member, by name.
 MemberSettings = dict[str, Mapping[str, Any]]
@@ -199,13 +199,6 @@ class PoolFacts:
         }
 
     @cached_property
-    def unanswered(self) -> dict[str, str]:
-        """The name of the failed apply, by the name of each member whose creation got no response in it."""
-        apply = self.failed_apply or FailedApply("")
-        lines = (line for line in apply.resources if line.endswith(NO_RESPONSE))
-        return {name: apply.job for line in lines for name in names.member_names_in(self.name, line)}
-
-    @cached_property
     def failed_removals(self) -> set[str]:
         """The members with a resource that the failed apply could not destroy."""
         return self.errors.keys() - self.attempted_members
@@ -274,6 +267,13 @@ def is_deferred(member: Object) -> bool:
     return at(member, "status", "failure", "retryTime") is not None
 
 
+def unanswered_job_of(member: Object) -> str | None:
+    """Return the Job that may have left an untracked VM of the member, until a user confirms that none exists."""
+    present = annotations_of(member)
+    job = present.get(storage_keys.UNANSWERED_JOB)
+    return None if job == present.get(keys.CONFIRM_NO_RESOURCES) else job
+
+
 def is_intact(pool: PoolFacts, member: Object) -> bool:
     """Return whether a drained member still has all of its resources, so that an apply with it creates none."""
     name = name_of(member)
@@ -295,7 +295,8 @@ def is_omitted(pool: PoolFacts, member: Object) -> bool:
     """Return whether the next apply must omit the member."""
     if is_drained(member):
         return not is_kept(pool, member)
-    return is_deferred(member) and not has_instance(pool, name_of(member))
+    is_waiting = is_deferred(member) or unanswered_job_of(member) is not None
+    return is_waiting and not has_instance(pool, name_of(member))
 
 
 def converted_pool(pool: PoolFacts) -> Gate | None:

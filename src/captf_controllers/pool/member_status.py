@@ -200,7 +200,6 @@ def desired_status(view: MemberView) -> Object:
             failure_domain=instance.failure_domain if instance else before.failure_domain,
             observed_owner=uid_of(view.pool.machine_pool) if verified else before.observed_owner,
             failure=view.failure,
-            unanswered_job=view.unanswered_job,
             drained=view.stage == "drained" or None,
             drained_resources=view.drained_resources,
         )

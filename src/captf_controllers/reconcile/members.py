@@ -138,11 +138,10 @@ def add_members_input(
 
 def hold_for_unanswered_creation(scope: Scope) -> Blocker | None:
     """Return a blocker if a member may have a VM that the pool's destroy would miss."""
-    pool = _pool_facts(scope.client, scope, scope.outputs.mapped)
-    if not pool.has_members:
+    if not narrow(scope.spec, TerraformMachinePoolSpec).machine_pool_machines:
         return None
     for member in _client(scope.client, scope.env, scope).list_members().values():
-        if job := MemberView(obj=member, machine=None, pool=pool, now=scope.now).unanswered_job:
+        if job := member_facts.unanswered_job_of(member):
             return Blocker(causes.UNANSWERED_CREATION, describe_unanswered(member, job), delays.STATE)
     return None
 

@@ -3,14 +3,21 @@
 from __future__ import annotations
 
 import pytest
+from tests.support.cluster_backup import RestoreOptions, Tool, lose_namespace, restore_backup, take_backup
 from tests.support.environment import TEAM, Harness
 from tests.support.pool_cloud import CloudPool
 from tests.support.pool_machines import NAME, POOL
 
-from captf_controllers.api.annotations import CONFIRM_NO_RESOURCES
-from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE_POOL_MACHINE
+from captf_controllers.api.annotations import CONFIRM_NO_RESOURCES, PAUSED
+from captf_controllers.api.kinds import (
+    MACHINE,
+    MACHINE_POOL,
+    TERRAFORM_MACHINE_POOL,
+    TERRAFORM_MACHINE_POOL_MACHINE,
+)
+from captf_controllers.api.storage_keys import UNANSWERED_JOB
 from captf_controllers.runner.report.unanswered import NO_RESPONSE
-from captf_runtime.objects import annotations_of, is_deleting
+from captf_runtime.objects import annotations_of, is_deleting, uid_of
 
 
 @pytest.fixture
@@ -28,7 +35,7 @@ def pool(harness: Harness) -> CloudPool:
 
 
 def confirm(pool: CloudPool, member: str, message: str) -> None:
-    job = pool.members()[member]["status"]["unansweredJob"]
+    job = annotations_of(pool.members()[member])[UNANSWERED_JOB]
     assert f"{member} --overwrite {CONFIRM_NO_RESOURCES}={job}" in message
     patch = {"metadata": {"annotations": {CONFIRM_NO_RESOURCES: job}}}
     pool.harness.client.patch(TERRAFORM_MACHINE_POOL_MACHINE, member, patch, TEAM)
@@ -46,7 +53,38 @@ def test_member_is_neither_retried_nor_replaced_until_the_confirmation(pool: Clo
     confirm(pool, held, pool.condition()[1])
     pool.run_until_ready()
     assert held in pool.servers
-    assert CONFIRM_NO_RESOURCES not in annotations_of(pool.members()[held])
+    assert annotations_of(pool.members()[held]).keys().isdisjoint({CONFIRM_NO_RESOURCES, UNANSWERED_JOB})
+
+
+def test_hold_survives_a_move_that_has_waited_for_the_apply(harness: Harness) -> None:
+    pool = CloudPool(harness)
+    pool.start(1, "ab")
+    pool.run_until_ready()
+    pool.full_zones = {"b"}
+    pool.creation_error = NO_RESPONSE.removeprefix(": ")
+    pool.change(replicas=2)
+    harness.settle(POOL, NAME)
+    (held,) = pool.members().keys() - pool.servers.keys()
+    assert harness.get(POOL, NAME)["status"]["activeJob"]["operation"] == "apply"
+    harness.patch(POOL, NAME, {"metadata": {"annotations": {PAUSED: ""}}})
+    pool.run(2)
+    pool.full_zones = set()
+
+    backup = take_backup(harness)
+    lose_namespace(harness)
+    restore_backup(harness, backup, RestoreOptions(Tool.VELERO))
+    harness.restart()
+    owner = pool.client.get(MACHINE_POOL, NAME, TEAM)
+    reference = {"apiVersion": owner["apiVersion"], "kind": "MachinePool", "name": NAME, "uid": uid_of(owner)}
+    for name in pool.machines():
+        pool.client.patch(MACHINE, name, {"metadata": {"ownerReferences": [reference]}}, TEAM)
+    harness.patch(POOL, NAME, {"metadata": {"annotations": {PAUSED: None}}})
+    pool.run(8, seconds=600)
+    assert held not in pool.servers
+
+    confirm(pool, held, pool.condition()[1])
+    pool.run_until_ready()
+    assert held in pool.servers
 
 
 @pytest.mark.parametrize("rounds_between", [4, 0])
