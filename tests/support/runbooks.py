@@ -30,6 +30,6 @@ PAGE = REPOSITORY / "docs" / "deletion-runbooks.md"
 RECOVERY_RUNBOOKS = ("reinstall", "retain-held", "adopt-held")
 #: A reader confirms these commands after their preview. A test has no terminal, so it passes `--yes`.
 RUNBOOKS = {
-    name: re.sub(r"(?m)^captf (state restore|state rm|rescue) .*", r"\g<0> --yes", commands)
+    name: re.sub(r"(?m)^captf (state destroy|state restore|state rm|rescue) .*", r"\g<0> --yes", commands)
     for name, commands in runbooks_of(PAGE).items()
 }

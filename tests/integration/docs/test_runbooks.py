@@ -94,6 +94,14 @@ def is_let_in_beside_the_others(case: Case, _: str) -> None:
     destroy_starts(case, _)
 
 
+def retained(case: Case) -> None:
+    case.provision()
+    case.spec(deletionPolicy="Retain")
+    case.delete(keep=False)
+    case.reconcile()
+    case.remove_owner()
+
+
 WITH = {
     "bring-back": Runbook(DELETIONS["state lost"], destroy_starts),
     "state-lost": Runbook(DELETIONS["state lost"], destroy_starts),
@@ -102,6 +110,7 @@ WITH = {
     "left-behind-follow": Runbook(DELETIONS["left behind"], follows),
     "namespace": Runbook(DELETIONS["namespace terminating"], released),
     "adopt": Runbook(found_retained, is_adopted),
+    "destroy-retained": Runbook(retained, destroy_starts),
     "strip": Runbook(DELETIONS["state lost"], released),
 }
 
