@@ -21,22 +21,19 @@ from captf_runtime.testing.fake.store import Change
 _INDEXES = dict(sharing.INDEXES.values()) | {name: index.values for name, index in MACHINE_INDEXES.items()}
 
 
-def _copies(kind: Kind, found: list[Object]) -> list[Object]:
-    cached = [trim_machine(obj) for obj in found] if kind == MACHINE else found
-    return msgspec.json.decode(msgspec.json.encode(cached))
-
-
 class LaggingCache:
     """A cache that reads the fake server's store without requests, and never returns to an older version.
 
-    Jobs whose names are in ``hidden`` are missing from the cache. Machines are trimmed as in the manager's cache.
+    Jobs whose names are in ``hidden`` are missing from the cache. Machines are trimmed as in the manager's cache,
+    unless ``trims`` is False.
     """
 
     #: The real cache's informers report the errors of their watches. This cache has none.
     informers = ()
 
-    def __init__(self, server: ValidatingApiServer, clock: VirtualClock) -> None:
+    def __init__(self, server: ValidatingApiServer, clock: VirtualClock, *, trims: bool = True) -> None:
         self._server, self._clock = server, clock
+        self._trims = trims
         self.hidden: set[str] = set()
         self.lags: Mapping[str, float] = {}
 
@@ -78,13 +75,17 @@ class LaggingCache:
             found = [obj for obj in found if name_of(obj) not in self.hidden]
         return found
 
+    def _copies(self, kind: Kind, found: list[Object]) -> list[Object]:
+        cached = [trim_machine(obj) for obj in found] if self._trims and kind == MACHINE else found
+        return msgspec.json.decode(msgspec.json.encode(cached))
+
     def get(self, kind: Kind, name: str, namespace: str = "") -> Object:
         if not name or not (found := self._find(kind, namespace, name)):
             raise NotFound(f'{kind.resource} "{name}" not found', code=404, reason="NotFound")
-        return _copies(kind, found)[0]
+        return self._copies(kind, found)[0]
 
     def list(self, kind: Kind, namespace: str = "", *, label_selector: str = "") -> list[Object]:
-        return _copies(kind, self._find(kind, namespace, "", label_selector))
+        return self._copies(kind, self._find(kind, namespace, "", label_selector))
 
     def headers(
         self,
