@@ -110,6 +110,6 @@ def test_new_secret_in_an_address_does_not_hide_an_unknown_outcome() -> None:
     for kind in ("apply_start", "apply_errored"):
         ui.read(json.dumps({"type": kind, "hook": {"resource": {"addr": address}, "action": "create"}}))
     known.add("node")
-    detail = "The plugin encountered an error, and failed to respond to the plugin.ApplyResourceChange call."
+    detail = "The plugin failed to respond to the plugin.(*GRPCProvider).ApplyResourceChange call."
     ui.read(json.dumps(failure("Plugin did not respond", detail=detail, address=address)))
     assert ui.unknown_outcome == {address}
