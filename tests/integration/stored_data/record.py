@@ -1,7 +1,7 @@
 """Records the data of a release: `python -m tests.integration.stored_data.record VERSION`.
 
 The release's own code and test environment write the data. The backup needs a real API server. Never record a
-release again, and never edit its files.
+release again, and never edit its files. The oldest recordings lack the situations that their release cannot produce.
 """
 
 from __future__ import annotations

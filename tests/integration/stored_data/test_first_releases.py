@@ -7,6 +7,7 @@ rotated key and a missing disk. Unused data is removed, such as managed fields a
 
 from __future__ import annotations
 
+import base64
 import gzip
 import json
 from datetime import timedelta
@@ -14,6 +15,7 @@ from pathlib import Path
 
 import msgspec
 import pytest
+from tests.support import state_secrets
 from tests.support.environment import Harness
 
 from captf_controllers.api import annotations as keys
@@ -28,6 +30,7 @@ from captf_controllers.api.kinds import (
 )
 from captf_controllers.ledger.stored_inputs import TestedAccess as Access
 from captf_controllers.ledger.stored_inputs import WitnessedValues
+from captf_controllers.state.protection import discard
 from captf_runtime.objects import (
     JOB,
     LEASE,
@@ -165,3 +168,50 @@ def test_objects_stored_by_a_release_stay_unchanged_and_can_be_recovered(
         assert labels_of(started)[labels.OP] == operation, name
         if name in plans:
             assert annotations_of(started)[storage_keys.APPROVED_PLAN] == plans[name]["spec"]["planHash"]
+
+
+def finish_next_job(harness: Harness, obj: Object, operation: str) -> None:
+    kind, name, namespace = obj["kind"], name_of(obj), namespace_of(obj)
+    harness.advance(1)
+    harness.settle(kind, name, namespace)
+    job = harness.client.get(
+        JOB, harness.get(kind, name, namespace)["status"]["activeJob"]["name"], namespace
+    )
+    assert labels_of(job)[labels.OP] == operation
+    harness.finish_job(job)
+
+
+def check_restore_and_destroy(harness: Harness, obj: Object) -> None:
+    kind, name, namespace = obj["kind"], name_of(obj), namespace_of(obj)
+
+    def run(operation: str, annotations: Object) -> None:
+        harness.patch(kind, name, {"metadata": {"annotations": annotations}}, namespace)
+        finish_next_job(harness, obj, operation)
+        harness.settle(kind, name, namespace)
+        assert says(harness.get(kind, name, namespace))["StateReadable"] == ("True", "StateRead")
+
+    run("refresh", {keys.REFRESH_REQUESTED_AT: "after the upgrade"})
+
+    (secret,) = harness.state_secrets(kind, name, namespace)
+    state = json.loads(gzip.decompress(base64.b64decode(secret["data"]["tfstate"])))
+    discard(harness.client, namespace, name_of(secret))
+    run("restore", {keys.RESTORE_STATE: str(state["serial"])})
+
+    harness.delete(kind, name, namespace)
+    finish_next_job(harness, obj, "destroy")
+    emptied = state_secrets.document(serial=state["serial"] + 1, resources=0, lineage=state["lineage"])
+    harness.write_state(kind, name, namespace=namespace, payload=state_secrets.payload(emptied))
+    harness.settle(kind, name, namespace)
+    assert harness.find(kind, name, namespace) is None
+
+
+@pytest.mark.parametrize("recording", RECORDINGS, ids=lambda path: path.name)
+def test_ready_cluster_of_a_release_is_checked_restored_and_destroyed(
+    harness: Harness, recording: Path
+) -> None:
+    recorded = load(harness, recording)
+    (machine,) = (obj for obj in recorded if obj["kind"] == "TerraformMachine")
+    (pool,) = (obj for obj in recorded if obj["kind"] == "TerraformMachinePool")
+    cluster = harness.get("TerraformCluster", labels_of(pool)[labels.CLUSTER_NAME], namespace_of(pool))
+    for obj in (machine, pool, cluster):
+        check_restore_and_destroy(harness, obj)

@@ -41,8 +41,8 @@ from captf_runtime.objects import (
     parse_time,
 )
 
-#: `test_first_releases.py` covers the releases before v0.4.0, which lack the test environment of the recorder.
-VERSIONS = [version for version in RELEASES if version not in ("v0.1.0", "v0.2.0", "v0.3.0", "v0.4.1")]
+#: `test_first_releases.py` covers the other two, whose recordings have other situations.
+VERSIONS = [version for version in RELEASES if version not in ("v0.1.0", "v0.4.1")]
 CORE_KINDS = (JOB, LEASE, NAMESPACE, POD, ROLE_BINDING, SECRET, SERVICE_ACCOUNT)
 KIND_BY_NAME = {kind.kind: kind for kind in (*ALL_KINDS, *OWNER_KINDS.values(), *CORE_KINDS)}
 
@@ -50,6 +50,10 @@ KIND_BY_NAME = {kind.kind: kind for kind in (*ALL_KINDS, *OWNER_KINDS.values(), 
 @functools.cache
 def recording(version: str) -> dict[str, Object]:
     return json.loads(lzma.decompress(Path(__file__).with_name(f"{version}.json.xz").read_bytes()))
+
+
+def since(version: str) -> list[str]:
+    return VERSIONS[VERSIONS.index(version) :]
 
 
 def load(harness: Harness, version: str, situation: str) -> None:
@@ -234,6 +238,7 @@ def test_retained_state_has_no_age_and_can_be_destroyed(captf: CommandLine, case
     assert_destroyed(case)
 
 
+@pytest.mark.parametrize("version", since("v0.3.0"))
 def test_pool_keeps_its_members_and_can_grow(harness: Harness, version: str) -> None:
     load(harness, version, "TerraformMachinePool: members")
     pool = MemberPool(harness)
@@ -246,7 +251,7 @@ def test_pool_keeps_its_members_and_can_grow(harness: Harness, version: str) -> 
     assert (members < pool.instances(), len(pool.instances()), pool.terminating()) == (True, 3, [])
 
 
-@pytest.mark.parametrize("version", VERSIONS[1:])
+@pytest.mark.parametrize("version", since("v0.5.0"))
 def test_rotated_key_and_missing_disk_replace_no_machine(harness: Harness, version: str) -> None:
     load(harness, version, "rotated key and missing disk")
     cases = [
