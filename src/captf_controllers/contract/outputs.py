@@ -30,7 +30,7 @@ from captf_controllers.api.canonical import (
     parse,
     without_nulls,
 )
-from captf_controllers.api.cluster import MAX_EXPORTS_BYTES, SENSITIVE_EXPORTS, Endpoint, FailureDomain
+from captf_controllers.api.cluster import MAX_EXPORTS_BYTES, Endpoint, FailureDomain
 from captf_controllers.api.machine import AddressType, MachineAddress
 from captf_controllers.api.machinepool import MAX_INSTANCES, MAX_PROVIDER_IDS, InstanceState, PoolInstance
 from captf_controllers.contract.shapes import (
@@ -44,6 +44,7 @@ from captf_controllers.contract.shapes import (
     string,
     whole,
 )
+from captf_controllers.runner.plan.summary import SENSITIVE_EXPORTS
 from captf_controllers.runner.redaction import REPLACEMENT
 from captf_controllers.state.parsing import Output
 from captf_controllers.status.observation import Observation

@@ -13,7 +13,6 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from captf_controllers.api.canonical import Json, indented, parse
-from captf_controllers.api.cluster import SENSITIVE_EXPORTS
 from captf_controllers.api.kinds import Role
 from captf_controllers.contract.inputs import (
     CONTRACT_OUTPUTS,
@@ -23,6 +22,7 @@ from captf_controllers.contract.inputs import (
 )
 from captf_controllers.contract.variables import Variables, shown_name, variable_name_problem
 from captf_controllers.json_paths import at
+from captf_controllers.runner.plan.summary import SENSITIVE_EXPORTS
 from captf_controllers.runner.redaction import HINTS_VARIABLE
 
 MAIN_FILE: Final = "main.tf.json"

@@ -10,7 +10,7 @@ from tests.support.deletion_case import Case
 from tests.support.environment import OUTPUTS, Harness
 from tests.support.state_secrets import document, payload
 
-from captf_controllers.api.cluster import SENSITIVE_EXPORTS
+from captf_controllers.runner.plan.summary import SENSITIVE_EXPORTS
 from captf_controllers.runner.redaction import Redactor, add_variables
 
 EXPORTS = {"network": "net-17", "password": "correct-horse"}

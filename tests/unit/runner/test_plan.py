@@ -13,12 +13,14 @@ from tests.support.fake_runtime import change
 
 from captf_controllers.runner.plan.summary import (
     EMPTY_PLAN_HASH,
+    SENSITIVE_EXPORTS,
     Number,
     PlanError,
     canonical,
     effect,
     parse_plan,
 )
+from captf_controllers.runner.plan.varying import PlanDigests
 from captf_controllers.runner.redaction import Redactor, add_plan
 
 KEY = bytes(range(32))
@@ -93,6 +95,13 @@ def test_hash_depends_on_the_key_and_not_on_the_order() -> None:
     forward = parse_plan(document(CREATED, UPDATED)).summarise(KEY)["hash"]
     assert forward == parse_plan(document(UPDATED, CREATED)).summarise(KEY)["hash"]
     assert forward != parse_plan(document(CREATED, UPDATED)).summarise(KEY[::-1])["hash"]
+
+
+def test_approval_holds_whether_or_not_the_state_has_the_marks_of_the_exports() -> None:
+    marks = json.dumps({SENSITIVE_EXPORTS: {"actions": ["create"], "after": {"token": True}}})
+    plain, marked = (parse_plan(document(CREATED, outputs=outputs)) for outputs in ("{}", marks))
+    assert marked.summarise(KEY) == plain.summarise(KEY)
+    assert PlanDigests.of(marked, b"", KEY).shape == PlanDigests.of(plain, b"", KEY).shape
 
 
 def test_hash_includes_output_names() -> None:

@@ -129,7 +129,7 @@ def _outputs(plan: Plan, redact: Callable[[str], str]) -> Iterator[str]:
     """
     before: dict[str, Any] = {}
     after: dict[str, Any] = {}
-    for output in plan.outputs:
+    for output in plan.reviewed_outputs:
         if not output.noop:
             name = output.name.removeprefix("output.")
             marks = dict.fromkeys(("before_sensitive", "after_sensitive"), name != "control_plane_endpoint")

@@ -91,7 +91,7 @@ class PlanDigests:
 
 
 def _changes(plan: Plan) -> Iterator[Change]:
-    return (change for change in (*plan.resources, *plan.outputs) if change.effective)
+    return (change for change in (*plan.resources, *plan.reviewed_outputs) if change.effective)
 
 
 def _attribute(key: bytes, change: Change, path: AttributePath) -> str:
