@@ -99,7 +99,7 @@ def retained(case: Case) -> None:
     case.spec(deletionPolicy="Retain")
     case.delete(keep=False)
     case.reconcile()
-    case.remove_owner()
+    case.harness.client.delete(OWNER_KINDS[case.kind], case.name, TEAM, propagation_policy="Background")
 
 
 WITH = {
