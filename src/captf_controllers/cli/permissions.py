@@ -55,6 +55,7 @@ _NEEDS: Final = {
     "state backups": _READ_STATE,
     "state show": f"{_READ_STATE} The command also reads Leases and Pods.",
     "state retained": "get and list on Secrets.",
+    "state not-found": "list on Secrets.",
     "state destroy": (
         "the same as captf why, and create and delete on the object's kind. It checks other namespaces if you may list "
         "Secrets and Machines in all of them, and the management cluster's Nodes if you may list those."
