@@ -192,13 +192,11 @@ def test_older_runner_cannot_ignore_an_edit(captf: CommandLine, case: Case) -> N
     assert not case.event_messages("ResourcesForgotten")
 
 
-def test_edit_follows_the_destroy_to_an_upgrade_with_the_same_tag(
-    captf: CommandLine, cluster_case: Case
-) -> None:
+def test_edit_follows_the_destroy_to_the_image_of_an_upgrade(captf: CommandLine, cluster_case: Case) -> None:
     case = cluster_case
     case.provision()
     case.advance(1)
-    case.spec(variables={"region": "west"})
+    case.spec(source={"image": "example.com/module:upgraded"})
     case.settle()
     case.fail()
     edit(captf, case)

@@ -9,7 +9,7 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from typing import Any, cast
 
 import pytest
-from tests.support.environment import IDENTITY, OPERATOR, TEAM, Harness, secret
+from tests.support.environment import DIGEST, IDENTITY, OPERATOR, TEAM, Harness, secret
 
 from captf_controllers.api.images import SCHEMA_LABEL, split_reference
 from captf_controllers.images.registry import CACHE_SECONDS, MAX_WAIT, Registry
@@ -47,6 +47,7 @@ class Handler(BaseHTTPRequestHandler):
         responses: dict[tuple[str, str | None], tuple[int, object]] = {
             ("/token", "Basic dTpw"): (200, {"token": "t"}),
             ("/v2/x/manifests/v1", "Bearer t"): (200, index),
+            (f"/v2/x/manifests/{DIGEST}", "Bearer t"): (200, index),
             ("/v2/x/manifests/sha256:1", "Bearer t"): (200, {"config": {"digest": "sha256:2"}}),
             ("/v2/x/blobs/sha256:2", "Bearer t"): (307, None),
             ("/storage", None): (200, {"config": {"Labels": self.server.labels}}),
