@@ -26,6 +26,7 @@ ROLLOUT = "Roll a pool out"
 #: The number of machines that are measured in the workflows that handle one machine at a time.
 SAMPLE = 5
 _POOL = "workers"
+_CLUSTER_FINALIZER = "cluster.x-k8s.io/cluster"
 
 Results = Iterator[tuple[str, Cost]]
 
@@ -42,7 +43,7 @@ def cluster(env: Environment, size: int) -> Results:
     yield ONE_MACHINE, cost
 
     with env.measure_manager(size) as cost:
-        _patch_cluster(env, namespace, finalizers=["cluster.x-k8s.io/cluster"])
+        _patch_cluster(env, namespace, finalizers=[_CLUSTER_FINALIZER])
         _delete(env, CLUSTER, ObjectKey(namespace, manifests.CLUSTER_NAME))
         _delete_machines(env, namespace, machines[SAMPLE:])
         _delete(env, TERRAFORM_CLUSTER, ObjectKey(namespace, manifests.CLUSTER_NAME))
@@ -60,6 +61,7 @@ def rescue(env: Environment, size: int) -> Results:
     source = "terminating"
     target = "rescued"
     env.add_cluster(source, size)
+    _patch_cluster(env, source, finalizers=[_CLUSTER_FINALIZER])
     env.restart_manager(reconciles=False)
     env.settle()
     with env.measure_manager(size) as cost:
