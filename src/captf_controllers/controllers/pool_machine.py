@@ -17,7 +17,7 @@ from captf_controllers.api.references import infrastructure_reference, pool_memb
 from captf_controllers.capi.owners import owner_reference
 from captf_controllers.json_paths import optional_text_at
 from captf_runtime.cache import Cache, Event
-from captf_runtime.client.errors import NotFound
+from captf_runtime.client import NotFound, Reader
 from captf_runtime.client.patches import remove_finalizer
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.controller import Request
@@ -51,29 +51,30 @@ def members_of_pool(cache: Cache, pool: Object) -> Iterator[Request]:
             yield Request(member.namespace, member.name)
 
 
-def release_member(client: Verbs, member: Object) -> bool:
+def release_member(client: Verbs, cache: Reader, member: Object) -> bool:
     """Remove the finalizer of a terminating member unless its pool still manages it. Return whether it is removed.
 
-    This never destroys an instance.
+    This never destroys an instance. The cache can show that the pool manages the member, but only the API server can
+    show that it does not. A pool lists all of its instances, so a request for each member would be quadratic.
 
     Raises:
         Conflict: the member was modified after it was read.
     """
     if not has_finalizer(member, finalizers.POOL_MACHINE):
         return True
-    if not is_deleting(member) or _is_managed(client, member):
+    if not is_deleting(member) or _is_managed(cache, member) or _is_managed(client, member):
         return False
     with suppress(NotFound):
         remove_finalizer(client, TERRAFORM_MACHINE_POOL_MACHINE, member, finalizers.POOL_MACHINE)
     return True
 
 
-def _is_managed(client: Verbs, member: Object) -> bool:
+def _is_managed(reader: Reader, member: Object) -> bool:
     name = optional_text_at(member, "spec", "poolName") or ""
     if not is_valid_object_name(name):
         return False
     try:
-        pool = client.get(TERRAFORM_MACHINE_POOL, name, namespace_of(member))
+        pool = reader.get(TERRAFORM_MACHINE_POOL, name, namespace_of(member))
     except NotFound:
         return False
     released = is_deleting(pool) and not has_finalizer(pool, finalizers.MACHINE_POOL)

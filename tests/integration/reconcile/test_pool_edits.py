@@ -302,7 +302,7 @@ def test_adoption_during_a_broken_rollout_keeps_the_old_members(harness: Harness
     pool.settle()
     harness.step()
     for name, member in pool.members().items():
-        release_member(pool.client, member)
+        release_member(pool.client, pool.harness.cache, member)
         pool.delete(MACHINE, name)
         pool.remove_machine(name)
 

@@ -10,6 +10,7 @@ from tests.support.environment import TEAM, Harness
 from tests.support.pool_machines import MEMBER, NAME, POOL, MemberPool, pool_outputs
 
 from captf_controllers.api import names
+from captf_controllers.api.annotations import MANAGED_BY
 from captf_controllers.api.kinds import CLUSTER, MACHINE, MACHINE_POOL
 from captf_controllers.capi.node_health import has_failed_check
 from captf_controllers.controllers.pool_machine import release_member
@@ -413,11 +414,31 @@ def test_pool_is_destroyed_after_all_members_are_drained(pool: MemberPool) -> No
     pool.finish_drain(second)
     pool.settle()
     assert pool.inputs()["captf_members"].keys() == {first, second}
-    assert not any(release_member(pool.client, member) for member in pool.members().values())
+    assert not any(
+        release_member(pool.client, pool.harness.cache, member) for member in pool.members().values()
+    )
     pool.harness.finish_job(pool.harness.running_job(NAME, op="destroy"))
     pool.settle()
-    assert all(release_member(pool.client, member) for member in pool.members().values())
+    assert all(release_member(pool.client, pool.harness.cache, member) for member in pool.members().values())
     assert (pool.harness.find(POOL, NAME), pool.members()) == (None, {})
+
+
+@pytest.mark.parametrize("is_cache_stale", [False, True])
+def test_pool_is_read_only_if_the_cache_would_release_its_member(
+    pool: MemberPool, is_cache_stale: bool
+) -> None:
+    harness = pool.harness
+    if is_cache_stale:
+        harness.patch(POOL, NAME, {"metadata": {"annotations": {MANAGED_BY: "other"}}})
+        harness.cache.lag({POOL: 600})
+        harness.patch(POOL, NAME, {"metadata": {"annotations": {MANAGED_BY: None}}})
+    name = min(pool.members())
+    pool.delete(MEMBER, name)
+    member = pool.members()[name]
+    harness.forget_requests()
+    assert not release_member(pool.client, harness.cache, member)
+    reads = harness.server.requests.select(verb="get", resource="terraformmachinepools")
+    assert len(reads) == (1 if is_cache_stale else 0)
 
 
 def request_abandon(pool: MemberPool) -> None:
@@ -462,7 +483,7 @@ def test_retained_pool_drains_nothing_and_is_adopted_with_its_members(pool: Memb
     pool.settle()
     assert (pool.harness.find(POOL, NAME), pool.terminating()) == (None, [])
     pool.harness.step()
-    assert all(release_member(pool.client, member) for member in pool.members().values())
+    assert all(release_member(pool.client, pool.harness.cache, member) for member in pool.members().values())
     pool.harness.add(POOL, NAME, machinePoolMachines=True, adoptRetainedState=True)
     pool.settle()
     pool.settle()
@@ -478,7 +499,7 @@ def test_adopted_members_outlast_the_startup_timeout_until_their_nodes_return(po
     pool.settle()
     pool.harness.step()
     for name, member in pool.members().items():
-        release_member(pool.client, member)
+        release_member(pool.client, pool.harness.cache, member)
         pool.delete(MACHINE, name)
         pool.remove_machine(name)
     pool.harness.add(POOL, NAME, machinePoolMachines=True, adoptRetainedState=True)
