@@ -32,8 +32,6 @@ from hack.bench.server import etcd_version
 MAX_GROWTH = 1.25
 MAX_REQUESTS = 40
 MAX_KB = 300
-#: The size of one owner in the watch event of a credential mirror, which lists them all.
-KB_PER_MIRROR_OWNER = 0.15
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
@@ -63,18 +61,18 @@ def main(*, sizes: tuple[int, int], only: Sequence[str], verbose: bool) -> None:
     complete = {workflow: costs for workflow, costs in results.items() if len(costs) == len(sizes)}
     _print_table(complete, sizes)
     for workflow, (small, large) in complete.items():
-        missed += missed_limits(workflow, small, large, sizes[1])
+        missed += missed_limits(workflow, small, large)
     for text in missed:
         click.echo(f"MISSED: {text}")
     click.echo(f"Load average of the last 5 minutes: {os.getloadavg()[1]:.1f}")
     sys.exit(bool(missed))
 
 
-def missed_limits(workflow: str, small: Cost, large: Cost, large_size: int) -> Iterator[str]:
+def missed_limits(workflow: str, small: Cost, large: Cost) -> Iterator[str]:
     """Yield a sentence for each limit that a workflow exceeds."""
     limits = {unit: MAX_GROWTH * value for unit, value in small.per_machine().items()}
     if workflow == ONE_MACHINE:
-        limits = {"requests": MAX_REQUESTS, "kB": MAX_KB + KB_PER_MIRROR_OWNER * large_size}
+        limits = {"requests": MAX_REQUESTS, "kB": MAX_KB}
     elif workflow == ROLLOUT:
         # Each member needs two applies, whose inputs and state list the whole pool.
         limits = {"requests": limits["requests"]}

@@ -80,7 +80,8 @@ def rescue(env: Environment, size: int) -> Results:
         command = env.measure_command(size, "rescue", source, "--to", target, "--yes")
         env.settle()
         env.restart_manager()
-        env.wait("rescued objects", lambda: env.count(target, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, JOB))
+        env.wait("rescued objects", lambda: env.count(target, TERRAFORM_CLUSTER, TERRAFORM_MACHINE))
+        env.wait("Jobs", lambda: env.count(target, JOB))
     yield "`captf rescue`", command
     yield "Destroy after a rescue", cost
 
@@ -136,10 +137,12 @@ def _delete(env: Environment, kind: Kind, key: ObjectKey) -> None:
 
 def _delete_machines(env: Environment, namespace: str, machines: Sequence[ObjectKey]) -> None:
     """Delete Machines all at once, and wait until the garbage collector has deleted their Jobs too."""
-    # Each machine has the Job of its apply.
-    remaining = env.count(namespace, MACHINE, JOB) - 2 * len(machines)
+    objects = env.count(namespace, MACHINE, TERRAFORM_MACHINE) - 2 * len(machines)
+    jobs = env.count(namespace, JOB) - len(machines)  # Each machine has the Job of its apply.
     list(env.fleet.pool.map(partial(_delete, env, MACHINE), machines))
-    env.wait("Machines and Jobs", lambda: env.count(namespace, MACHINE, JOB) - remaining)
+    # A wait needs a falling number, and the Jobs rise while the destroys outpace the garbage collector.
+    env.wait("machines", lambda: env.count(namespace, MACHINE, TERRAFORM_MACHINE) - objects)
+    env.wait("Jobs", lambda: env.count(namespace, JOB) - jobs)
 
 
 def _patch_cluster(env: Environment, namespace: str, **metadata: object) -> None:
