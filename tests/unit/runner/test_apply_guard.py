@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import json
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -12,11 +13,12 @@ from captf_controllers.runner.plan.apply_guard import ApplyGuard, Review
 from captf_controllers.runner.plan.ended_vms import Keep
 from captf_controllers.runner.plan.listing import encode_listing, is_approved, listing_hash, listing_of
 from captf_controllers.runner.plan.second_plan import unexpected_changes
-from captf_controllers.runner.plan.summary import Plan, parse_plan
+from captf_controllers.runner.plan.summary import Change, Plan, parse_plan
 
 OLD, NEW, REMOVED = "workers-bbbbb", "workers-ccccc", "workers-ddddd"
 VM, DISK, BOX = (f'{block}["{OLD}"]' for block in ("hv_vm.node", "hv_disk.data", "acme_box.node"))
 SEED_VM = f'hv_vm.cloud_init["{OLD}"]'
+SEED = f'libvirt_cloudinit_disk.seed["{OLD}"]'
 REPLACE = "delete,create"
 TOKEN = "#cloud-config\n# token\n"
 Item = dict[str, Any]
@@ -72,6 +74,35 @@ WITH_MACHINES: dict[str, tuple[list[Item], list[str], list[str]]] = {
     "removed member": ([RUNS, change(f'acme_box.node["{REMOVED}"]', "delete")], [], []),
     "shared object with the token": ([RUNS, forced("acme_object.join", TOKEN)], [], []),
     "shared disk with the token": ([RUNS, forced("hv_disk.shared", TOKEN)], [], ["hv_disk.shared"]),
+    "shared group with the token": ([RUNS, forced("acme_group.spot", TOKEN)], [], ["acme_group.spot"]),
+    "shared VM with the token": ([RUNS, forced("hv_vm.gateway", TOKEN)], [], ["hv_vm.gateway"]),
+    "shared object with a provider ID": (
+        [RUNS, forced("acme_box.head", TOKEN, before={"id": "100"})],
+        [],
+        ["acme_box.head"],
+    ),
+    "shared object that may run a member": ([forced("acme_object.join", TOKEN)], [], ["acme_object.join"]),
+    "shared object that may run a member with a disk": (
+        [change(DISK, "no-op"), forced("acme_object.join", TOKEN)],
+        [],
+        ["acme_object.join"],
+    ),
+    "shared object with a trigger": ([RUNS, change("acme_object.join", REPLACE)], [], ["acme_object.join"]),
+    "tainted disk": ([RUNS, change(DISK, REPLACE, "replace_because_tainted")], [], []),
+    "old VM of an earlier replacement": (
+        [RUNS, change(VM, "delete") | {"deposed": "00000001"}, change(DISK, "delete")],
+        [DISK],
+        [],
+    ),
+    "imported disk": ([forced(VM), change(DISK, "no-op", importing={"id": "1"})], [], [VM]),
+    "dropped disk of a VM that is created again": (
+        [change(VM, "create"), change(DISK, "delete")],
+        [],
+        [DISK],
+    ),
+    "missing disk beside a harmless update": ([RUNS, change(SEED, "update"), change(DISK, "create")], [], []),
+    "seed of a running VM": ([RUNS, forced(SEED, TOKEN)], [SEED], []),
+    "missing disk of a VM with an update": ([change(VM, "update"), change(DISK, "create")], [VM], []),
     "shared VM": ([RUNS, forced("hv_vm.gateway")], [], ["hv_vm.gateway"]),
 }
 
@@ -89,6 +120,63 @@ def test_change_of_members_postpones_a_shared_replacement_unless_it_follows_anot
     gateway = forced("hv_vm.gateway", after_unknown={"content": not is_known})
     expected = (["hv_vm.gateway"], []) if waits else ([], ["hv_vm.gateway"])
     assert verdict(review(Keep.UNEDITED_MEMBERS, RUNS, JOINS, gateway)) == expected
+
+
+@pytest.mark.parametrize(
+    ("items", "waits"),
+    [
+        pytest.param(
+            [change("hv_vm.gateway", "update", before={"image": "a"}, after={"image": "b"})],
+            True,
+            id="reinstalled",
+        ),
+        pytest.param([change("hv_vm.gateway", REPLACE)], False, id="without a cause"),
+        pytest.param(
+            [forced("hv_vm.gateway[0]"), change("hv_vm.gateway[1]", "no-op")], False, id="one of several"
+        ),
+        pytest.param([forced("hv_vm.first[0]", before={"name": OLD})], False, id="of a member"),
+    ],
+)
+def test_only_a_single_shared_resource_with_a_known_cause_can_wait(items: list[Item], waits: bool) -> None:
+    names = [items[0]["address"]]
+    assert verdict(review(Keep.UNEDITED_MEMBERS, JOINS, *items)) == ((names, []) if waits else ([], names))
+
+
+@pytest.mark.parametrize(
+    ("keep", "items", "omitted", "ended"),
+    [
+        pytest.param(Keep.ALL, [forced("acme_object.join", TOKEN)], [], ["acme_object.join"], id="machine"),
+        pytest.param(Keep.EDITED, [forced("acme_object.join", TOKEN)], [], [], id="shared carrier"),
+        pytest.param(
+            Keep.EDITED,
+            [forced("acme_object.seed[0]", TOKEN)],
+            [],
+            ["acme_object.seed[0]"],
+            id="member's carrier",
+        ),
+        pytest.param(
+            Keep.EXISTING,
+            [change("hv_disk.dropped[0]", "delete"), change("acme_template.node[0]", "update")],
+            ["acme_template.node[0]"],
+            ["hv_disk.dropped[0]"],
+            id="dropped disk",
+        ),
+    ],
+)
+def test_verdict_for_an_object_without_member_names(
+    keep: Keep, items: list[Item], omitted: list[str], ended: list[str]
+) -> None:
+    assert verdict(review(keep, change("hv_vm.node[0]", "no-op"), *items)) == (omitted, ended)
+
+
+def test_no_resource_carries_empty_bootstrap_data() -> None:
+    found = ApplyGuard(Keep.MEMBERS, [OLD]).review(plan(RUNS, forced("acme_object.join")))
+    assert verdict(found) == ([], ["acme_object.join"])
+
+
+def test_nothing_is_left_out_of_the_first_plan_for_a_pushed_state() -> None:
+    pushed = replace(plan(forced(VM)), outputs=(Change("output.captf_pushed", ("delete",), "", {}),))
+    assert verdict(ApplyGuard(Keep.MEMBERS, [OLD]).review(pushed)) == ([], [VM])
 
 
 @pytest.mark.parametrize("address", ["hv_vm.node[0]", "acme_box.node[0]"])
@@ -131,6 +219,9 @@ def test_changes_that_are_left_out_are_no_drift() -> None:
     [
         (JOINS, True),
         (change("hv_vm.gateway", "update"), True),
+        (forced("hv_vm.gateway"), True),
+        (change(VM, "no-op"), True),
+        (change("data.hv_image.base", "read"), True),
         (change(VM, "update"), False),
         (change(DISK, "create"), False),
         (change("hv_network.main", REPLACE), False),
@@ -140,8 +231,23 @@ def test_changes_that_are_left_out_are_no_drift() -> None:
 def test_second_plan_stays_within_the_review_of_the_first(second: Item, is_expected: bool) -> None:
     updates = (change(address, "update") for address in (VM, "hv_network.main", "hv_vm.router"))
     first = review(Keep.MEMBERS, *updates, change(DISK, "no-op"), JOINS, forced("hv_vm.gateway"))
-    ended = {one.key for one in review(Keep.MEMBERS, second).ended}
-    assert (not unexpected_changes(first, plan(second), ended)) == is_expected
+    assert (not unexpected_changes(first, plan(second), review(Keep.MEMBERS, second))) == is_expected
+
+
+@pytest.mark.parametrize(("image", "is_expected"), [("a", True), ("b", False)])
+def test_second_plan_does_not_reinstall_what_a_first_plan_would_leave_out(
+    image: str, is_expected: bool
+) -> None:
+    first = review(Keep.UNEDITED_MEMBERS, change("hv_vm.router", "update"))
+    second = change("hv_vm.router", "update", before={"image": "a"}, after={"image": image})
+    assert (not unexpected_changes(first, plan(second), review(Keep.UNEDITED_MEMBERS, second))) == is_expected
+
+
+def test_second_plan_may_keep_the_update_of_a_member_whose_vm_was_to_be_created() -> None:
+    """Without its VM in the second plan, the member counts as running."""
+    update = change(DISK, "update")
+    first = review(Keep.MEMBERS, change(VM, "create"), update)
+    assert not unexpected_changes(first, plan(update), review(Keep.MEMBERS, update))
 
 
 GATEWAY = forced("hv_vm.gateway", before={"id": "1"})

@@ -109,12 +109,11 @@ class ApplyGuard:
         """Yield the resources that are replaced only to hand new bootstrap data to instances that do not exist yet."""
         forms = self._bootstrap_forms()
         carriers = [change for change in ended if not change.has_vm_type and _is_forced_by(change, forms)]
-        if not carriers:
-            return
         of_members = _keys(change for member in members for change in member.changes)
         unused = _keys(change for member in members if not member.is_running for change in member.changes)
         # Otherwise a shared resource of an unknown type may be the one that runs the members.
-        knows_members = len(members) == len(self.members) if self.keep.has_machines else bool(members)
+        known = [member for member in members if member.instances]
+        knows_members = len(known) == len(self.members) if self.keep.has_machines else bool(known)
         ids = provider_ids(plan, "provider_id") | provider_ids(plan, "provider_id_list")
         for change in carriers:
             may_be_in_use = is_group(change.type) or is_storage(change.type) or is_named_by(change, ids)
