@@ -177,7 +177,7 @@ class Verification:
         step = self.next_step(refreshed)
         if not isinstance(step, Stop):
             return None
-        if step.is_first_miss or (step.is_about_names and refreshed.renamed):
+        if step.is_first_miss or step.is_about_names:
             return step
         if refreshed.renamed:
             renamed = join_limited(sorted(refreshed.renamed), 100)
@@ -191,8 +191,6 @@ class Verification:
 
     def _stop(self, refreshed: RefreshResult) -> Stop | None:
         """Return the first reason why the resources that a refresh did not find may still exist, if there is one."""
-        if not refreshed.missing:
-            return None
         if stop := self._stop_for_another_account(refreshed):
             return stop
         if stop := self._stop_for_name_in_doubt(refreshed):
@@ -338,7 +336,11 @@ class Verification:
         addresses = partial.names_in_doubt if self.ready else partial.renamed
         reused = {address: partial.missing[address] for address in addresses}
         # The provider would report the deletion of a resource that it does not find as a success.
-        unseen = partial.instances_by_state if self.ready else partial.missing.keys()
+        unseen = set(partial.missing)
+        if (
+            self.ready
+        ):  # The first miss of another resource would wait for a Node that only this destroy stops.
+            unseen &= partial.instances_by_state | partial.missing_before
         reused |= {one: partial.missing[one] for one in (unseen & planned.found.keys()) - partial.renamed}
         missing = dict(sorted({**planned.missing, **reused}.items()))
         return replace(planned, missing=missing, names_in_doubt=partial.names_in_doubt)
