@@ -8,13 +8,14 @@ from typing import Any, cast
 import pytest
 
 from captf_controllers.advice import messages
-from captf_controllers.api.reasons import SIDE_EFFECTS
+from captf_controllers.api.reasons import CRD_DELETED, LEFT_BEHIND, RUNNER_MISMATCH, SIDE_EFFECTS
 from captf_controllers.deletion import decision
-from captf_controllers.deletion.decision import Cleanup, Start, Step
+from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step
 from captf_controllers.deletion.facts import Facts
 from captf_controllers.deletion.waits import Wait
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.observe.evidence import (
+    DRAIN_BLOCKED,
     TERMINATING,
     Dependent,
     Subject,
@@ -209,6 +210,67 @@ def test_retain_waits_for_a_rescue_if_the_namespace_would_delete_the_state(annot
     step = decide(given)
     assert isinstance(step, Wait)
     assert step.reason == "AwaitingRescue"
+
+
+UNINSTALLED = SideEffect(CRD_DELETED, "a cause")
+LIVE = [Dependent("TerraformMachine", "m", deleting=False)]
+NO_SLOT = Blocker("WaitingForSlot", "too many Jobs run")
+#: The facts of an object with a readable state, and the next step or the reason of its wait.
+PRECEDENCE: dict[str, tuple[dict[str, Any], Step | str]] = {
+    "destroy has succeeded": ({"destroy_succeeded": True, "policy": "Retain"}, Cleanup("destroyed")),
+    "Retain waits for machines": ({"policy": "Retain", "dependents": LIVE}, "DependentsExist"),
+    "side effect waits for machines": ({"side_effect": UNINSTALLED, "dependents": LIVE}, "DependentsExist"),
+    "Retain after a side effect leaves live machines": (
+        {"policy": "Retain", "side_effect": UNINSTALLED, "dependents": LIVE},
+        Cleanup("retained"),
+    ),
+    "state of an earlier object": ({"retained_by": "old"}, Cleanup("released", retaining_uid="old")),
+    "adoption": ({"retained_by": "old", "adopt_retained": True}, AdoptRetained("old")),
+    "edit that cannot be stored": ({"restore": RestoreEvaluation(blocks_destroy=True)}, "DeletionHeld"),
+    "drain": ({"drain": "the Node is being drained"}, "WaitingForDrain"),
+    "abandon after an uninstall": (
+        {"abandon": UID, "side_effect": UNINSTALLED},
+        Cleanup("abandoned", "Paused CRDDeleted"),
+    ),
+    "abandon after a move": (
+        {"abandon": UID, "side_effect": SideEffect(LEFT_BEHIND, "a cause")},
+        Cleanup("abandoned", "clusterctl move may have left this object behind"),
+    ),
+    "nothing to abandon": (
+        {"abandon": UID, "side_effect": UNINSTALLED, "has_state": False},
+        Cleanup("no-state"),
+    ),
+    "abandon after a destroy that has not run": (
+        {"abandon": UID, "failed_destroy": FAILED._replace(reason=RUNNER_MISMATCH), "destroy_backoff": 1},
+        "DeletingBackoff",
+    ),
+}
+
+
+@pytest.mark.parametrize("situation", PRECEDENCE)
+def test_order_of_the_checks(situation: str) -> None:
+    changes, expected = PRECEDENCE[situation]
+    step = decide(facts(**{"has_state": True} | changes))
+    assert (step.reason if isinstance(step, Wait) else step) == expected
+
+
+@pytest.mark.parametrize(
+    ("blocker", "failed_destroy", "is_abandonable"),
+    [
+        (NO_SLOT, None, False),
+        (NO_SLOT, FAILED, True),
+        (MIRROR_FAILED, None, True),
+        (Blocker("WaitingForDrain", "a budget blocks the drain", cause=DRAIN_BLOCKED), None, True),
+    ],
+)
+def test_blocked_start_offers_an_abandon_exactly_if_it_would_take_effect(
+    blocker: Blocker, failed_destroy: FailedJob | None, is_abandonable: bool
+) -> None:
+    given = facts(has_state=True, failed_destroy=failed_destroy)
+    step = resolve(given, blocker)
+    assert isinstance(step, Wait)
+    assert step.context["abandonable"] == is_abandonable
+    assert isinstance(resolve(replace(given, abandon=UID), blocker), Cleanup) == is_abandonable
 
 
 class TestMessages:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+import json
+from unittest.mock import Mock
+
 import pytest
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.labels import CONTROL_PLANE
-from captf_controllers.observe.exemptions import HAS_DATA, LOST_NODE_REF, exemption_changes
+from captf_controllers.observe.exemptions import HAS_DATA, LOST_NODE_REF, adds_data_disks, exemption_changes
 from captf_runtime.objects import Object
 
 SKIP = keys.SKIP_REMEDIATION
@@ -17,7 +20,8 @@ PARTS = {
     "had-node": {keys.HAD_NODE: "true"},
     "opted-out": {keys.KEEP_DATA: "false"},
     "user-request": {keys.REMEDIATE_MACHINE: ""},
-    "own-request": {keys.REMEDIATE_MACHINE: "", keys.REMEDIATION_REQUESTED: "terminated"},
+    "own-request": {keys.REMEDIATE_MACHINE: "", keys.REMEDIATION_REQUESTED: "the instance is terminated"},
+    "own-request-for-health": {keys.REMEDIATE_MACHINE: "", keys.REMEDIATION_REQUESTED: "InstanceStopped"},
 }
 
 
@@ -30,6 +34,8 @@ def machine(words: list[str]) -> Object:
         "labels": {CONTROL_PLANE: ""} if "control-plane" in words else {},
         "annotations": {key: value for word in words for key, value in PARTS.get(word, {}).items()},
     }
+    if "terminating" in words:
+        metadata["deletionTimestamp"] = "2026-01-01T00:00:00Z"
     node = {"nodeRef": {"name": "node"}} if "joined" in words else {}
     return {"metadata": metadata, "status": {"conditions": conditions, **node}}
 
@@ -47,6 +53,8 @@ def machine(words: list[str]) -> Object:
         ("disks joined exempt opted-out", {SKIP: None}),
         ("disks joined exempt user-request", {SKIP: None}),
         ("disks joined exempt-by-user opted-out", {}),
+        ("disks joined terminating", {}),
+        ("disks had-node", {SKIP: HAS_DATA}),
         ("exempt", {}),
         ("control-plane", {}),
         ("control-plane joined", {keys.HAD_NODE: "true"}),
@@ -59,3 +67,18 @@ def machine(words: list[str]) -> Object:
 def test_exemption(facts: str, changes: Object) -> None:
     words = facts.split()
     assert exemption_changes(machine(words), has_disks="disks" in words) == changes
+
+
+@pytest.mark.parametrize(("sizes", "adds_disks"), [([100], True), ([], False)])
+def test_inputs_add_data_disks_if_they_list_a_size(sizes: list[int], adds_disks: bool) -> None:
+    variables = {"data_disks_gib": sizes}
+    inputs = Mock(files=Mock(tfvars=json.dumps(variables).encode()), tfvars=lambda: variables)
+    assert adds_data_disks(inputs) == adds_disks
+
+
+def test_inputs_that_do_not_mention_data_disks_are_not_parsed() -> None:
+    assert not adds_data_disks(Mock(files=Mock(tfvars=b"{}"), tfvars=Mock(side_effect=AssertionError)))
+
+
+def test_lost_inputs_add_no_data_disks() -> None:
+    assert not adds_data_disks(None)
