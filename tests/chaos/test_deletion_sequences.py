@@ -13,8 +13,10 @@ from typing import Any, get_args
 import pytest
 from tests.chaos import actions, deletion_events, starting_points
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import ALL_REFS, ObjectRef
+from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, ObjectRef
+from tests.chaos.cloud_environment import kind_of
 from tests.chaos.profile import chaos_profile
+from tests.support.environment import TEAM
 
 #: An action, and the choices for each of its remaining arguments.
 Event = tuple[Callable[..., None], *tuple[list[Any], ...]]
@@ -71,6 +73,29 @@ def lose_all_secrets(env: CheckedEnvironment, ref: ObjectRef) -> None:
         actions.delete_secrets(env, ref, group)
 
 
+def delete_during_drain(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    """Delete the object while its Machine is drained, as the garbage collector may."""
+    actions.start_drain(env, ref)
+    if env.is_draining(ref) and env.object_of(ref) is not None:
+        env.server.objects.delete(kind_of(ref), TEAM, ref.name, {})  # This bypasses the webhook.
+        reconcile(env, ref)
+
+
+def abandon_during_apply_of_cluster(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    """Delete and abandon the object while its destroy has to wait for a Job of the cluster."""
+    if ref == CLUSTER_REF:
+        return
+    actions.change_size(env, CLUSTER_REF, env.cloud.next_number())
+    reconcile(env, CLUSTER_REF)
+    actions.abandon(env, ref, "uid")
+    actions.delete(env, ref)
+    reconcile(env, ref)
+    run_jobs(env, CLUSTER_REF, 0)
+    reconcile(env, CLUSTER_REF)
+
+
+#: The ways in which a deletion begins.
+DELETIONS = [*[actions.delete] * 6, delete_during_drain, abandon_during_apply_of_cluster]
 OBSTACLES: list[Event] = [
     (actions.delete_secrets, ["state", "state", "inputs", "backups"]),
     (actions.corrupt_state, [*get_args(actions.Corruption)]),
@@ -142,7 +167,9 @@ def test_random_deletions_follow_the_rules(module_env: CheckedEnvironment, seed:
         if early:
             early(env, ALL_REFS[0])
             reconcile(env, ALL_REFS[0])
-        print("delete", ref.name)
+        deletion = random.Random(f"{seed} {ref.name}").choice(DELETIONS)
+        print(deletion.__name__, ref.name)
+        deletion(env, ref)
         actions.delete(env, ref)
         if chance.random() < 0.3:
             deletion_events.reject_next_job(env, ref)
