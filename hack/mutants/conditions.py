@@ -1,16 +1,20 @@
 """Find the conditions in a source file, and put a switch around each. Pure functions over the syntax tree.
 
-A condition is the test of an `if`, of a conditional expression or of a comprehension. In such a test, and in the result
-of a function that returns `bool`, each operand of `and` and `or` is a condition too.
+A condition is the test of an `if`, of a conditional expression or of a comprehension, or an operand of `and` or `or`.
+
+A function is pure if its docstring, or that of its class or module, contains that word. It gets a decorator too.
 """
 
 from __future__ import annotations
 
 import ast
+import re
 from dataclasses import dataclass
 
 #: The global name of the function that instrumented code calls with the number and the value of a condition.
 SWITCH = "__mutant_switch__"
+
+_Scope = ast.Module | ast.ClassDef | ast.FunctionDef
 
 
 @dataclass(frozen=True)
@@ -19,11 +23,12 @@ class Mutant:
 
     path: str
     line: int
+    function: str
     condition: str
     replacement: bool
 
     def __str__(self) -> str:
-        return f"{self.path}:{self.line}: `{self.condition}` is always {self.replacement}"
+        return f"{self.path}:{self.line}: {self.function}: `{self.condition}` is always {self.replacement}"
 
 
 def instrument(source: str, path: str, first_number: int) -> tuple[ast.Module, list[Mutant]]:
@@ -39,19 +44,22 @@ class _Instrumenter(ast.NodeTransformer):
         self._source = source
         self._path = path
         self._first_number = first_number
-        self._in_predicate = False
+        self._scopes: list[_Scope] = []
 
-    def visit_FunctionDef(self, node: ast.FunctionDef) -> ast.AST:
-        outer = self._in_predicate
-        self._in_predicate = node.returns is not None and ast.unparse(node.returns) == "bool"
+    def visit_Module(self, node: _Scope) -> ast.AST:
+        self._scopes.append(node)
         self.generic_visit(node)
-        self._in_predicate = outer
+        if isinstance(node, ast.FunctionDef) and any(map(_is_documented_as_pure, self._scopes)):
+            node.decorator_list.append(ast.Attribute(ast.Name(SWITCH, ast.Load()), "pure", ast.Load()))
+        self._scopes.pop()
         return node
 
-    def visit_Return(self, node: ast.Return) -> ast.AST:
+    visit_ClassDef = visit_Module
+    visit_FunctionDef = visit_Module
+
+    def visit_BoolOp(self, node: ast.BoolOp) -> ast.AST:
         self.generic_visit(node)
-        if self._in_predicate and isinstance(node.value, ast.BoolOp):
-            node.value = self._switch_operands(node.value)
+        node.values = [self._switch_test(one, replacement=_neutral_value(node)) for one in node.values]
         return node
 
     def visit_If(self, node: ast.If | ast.IfExp) -> ast.AST:
@@ -68,22 +76,17 @@ class _Instrumenter(ast.NodeTransformer):
         return node
 
     def _switch_test(self, test: ast.expr, *, replacement: bool) -> ast.expr:
-        if not isinstance(test, ast.BoolOp):
-            return self._switch(test, replacement)
         # A test that notices a disabled operand of `a or b` also notices that the whole is always False.
-        if _neutral_value(test) == replacement:
-            return self._switch_operands(test)
-        return self._switch(self._switch_operands(test), replacement)
-
-    def _switch_operands(self, operation: ast.BoolOp) -> ast.expr:
-        neutral = _neutral_value(operation)
-        operation.values = [self._switch_test(operand, replacement=neutral) for operand in operation.values]
-        return operation
+        if isinstance(test, ast.BoolOp) and _neutral_value(test) == replacement:
+            return test
+        return self._switch(test, replacement)
 
     def _switch(self, condition: ast.expr, replacement: bool) -> ast.expr:
         number = self._first_number + len(self.mutants)
         text = ast.get_source_segment(self._source, condition) or ""
-        self.mutants.append(Mutant(self._path, condition.lineno, " ".join(text.split()), replacement))
+        function = getattr(self._scopes[-1], "name", "module")
+        mutant = Mutant(self._path, condition.lineno, function, " ".join(text.split()), replacement)
+        self.mutants.append(mutant)
         call = ast.Call(ast.Name(SWITCH, ast.Load()), [ast.Constant(number), condition], [])
         return ast.copy_location(call, condition)
 
@@ -91,3 +94,7 @@ class _Instrumenter(ast.NodeTransformer):
 def _neutral_value(operation: ast.BoolOp) -> bool:
     """Return the value with which an operand has no effect on the result."""
     return isinstance(operation.op, ast.And)
+
+
+def _is_documented_as_pure(scope: _Scope) -> bool:
+    return bool(re.search(r"\b[Pp]ure\b", ast.get_docstring(scope) or ""))

@@ -1,25 +1,61 @@
-"""The source files of each safety rule, and the tests that can notice a change in them."""
+"""The source files of each safety rule, and the tests that must notice a change in them."""
 
 from __future__ import annotations
 
 from pathlib import Path
+from typing import NamedTuple
 
-_PACKAGE = Path("src/captf_controllers")
+
+class Rule(NamedTuple):
+    """Source files below `src/captf_controllers`, and test files below `tests`.
+
+    A mutant exists only in the process of the test, so a test that starts a runner or a manager cannot notice it.
+    """
+
+    sources: tuple[str, ...]
+    tests: tuple[str, ...]
+
+    @property
+    def source_paths(self) -> list[Path]:
+        return [Path("src/captf_controllers", name) for name in self.sources]
+
+    @property
+    def test_paths(self) -> list[Path]:
+        return [Path("tests", name) for name in self.tests]
+
+
 RULES = {
-    "deletion": ("deletion/decision.py",),
-    "applies": ("runner/plan/apply_guard.py",),
-    "verification": ("runner/plan/not_found_verification.py",),
-    "remediation": ("remediation.py",),
-    "move": ("reconcile/move.py",),
+    "deletion": Rule(("deletion/decision.py",), ("unit/deletion/test_decision.py",)),
+    "applies": Rule(
+        (
+            "runner/plan/apply_guard.py",
+            "runner/plan/ended_vms.py",
+            "runner/plan/members.py",
+            "runner/plan/second_plan.py",
+        ),
+        (
+            "unit/runner/test_apply_guard.py",
+            "unit/runner/test_ended_vms.py",
+            "unit/runner/test_members.py",
+            "unit/runner/test_second_plan.py",
+        ),
+    ),
+    "verification": Rule(
+        ("runner/plan/not_found_verification.py",),
+        (
+            "unit/runner/test_restored_names.py",
+            "unit/runner/test_returned_members.py",
+            "unit/runner/test_serials.py",
+            "unit/runner/test_verification.py",
+            "unit/runner/test_verification_steps.py",
+        ),
+    ),
+    "remediation": Rule(
+        ("remediation.py", "observe/exemptions.py"),
+        ("unit/reconcile/test_exemptions.py", "unit/reconcile/test_remediation.py"),
+    ),
+    "move": Rule(
+        ("reconcile/move.py", "capi/terminating_machines.py"),
+        ("unit/reconcile/test_move.py", "integration/deletion/test_block_move.py"),
+    ),
 }
-#: A mutant exists only in the process of the test, so the tests that start a runner or a manager cannot notice it.
-RELATED_TESTS = (
-    *(f"tests/unit/{folder}" for folder in ("deletion", "reconcile", "runner", "verification")),
-    *(f"tests/integration/{folder}" for folder in ("approvals", "deletion", "reconcile")),
-    "tests/chaos",
-)
-
-
-def source_files(rule: str) -> list[Path]:
-    """Return the files of a rule, relative to the checkout."""
-    return [_PACKAGE / name for name in RULES[rule]]

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import functools
 import sys
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from pathlib import Path
 from types import CodeType, ModuleType
@@ -24,13 +25,15 @@ class Switches:
         #: The number of the condition that is disabled in this process.
         self.disabled: int | None = None
         self._reached: set[int] = set()
+        #: The conditions that a mutant would change in the current call of a pure function, or None outside of one.
+        self._in_call: set[int] | None = None
 
     def install(self) -> None:
         """Add the import hook. It has no effect on a module that is already imported."""
         sys.meta_path.insert(0, self)
 
     def take_reached(self) -> list[int]:
-        """Return the mutants that would have changed the value of their condition since the last call."""
+        """Return the mutants that would have changed their condition, or its pure function, since the last call."""
         reached = sorted(self._reached)
         self._reached.clear()
         return reached
@@ -46,9 +49,46 @@ class Switches:
     def __call__(self, number: int, value: object) -> object:
         """Return the value that the instrumented code uses for a condition."""
         replacement = self.mutants[number].replacement
-        if bool(value) != replacement:
+        if self._in_call is not None and value is not replacement:
+            self._in_call.add(number)
+        elif bool(value) != replacement:
             self._reached.add(number)
         return replacement if number == self.disabled else value
+
+    def pure(self, function: Callable[..., object]) -> Callable[..., object]:
+        """Decorate a pure function, so that a call reaches only the mutants that change its result.
+
+        Most changes of a condition have no effect on the result. Repeating the call with each mutant shows that in
+        microseconds, while repeating a sequence takes seconds.
+        """
+
+        @functools.wraps(function)
+        def call(*arguments: object, **keywords: object) -> object:
+            if self.disabled is not None or self._in_call is not None:
+                return function(*arguments, **keywords)
+            repeat = functools.partial(function, *arguments, **keywords)
+            self._in_call = set()
+            try:
+                result = repeat()
+                candidates = self._in_call - self._reached
+                self._reached.update(one for one in candidates if self._changes(one, repeat, result))
+                return result
+            except Exception:
+                self._reached |= self._in_call
+                raise
+            finally:
+                self._in_call = None
+
+        return call
+
+    def _changes(self, number: int, repeat: Callable[[], object], result: object) -> bool:
+        self.disabled = number
+        try:
+            return repeat() != result
+        except Exception:  # noqa: BLE001
+            return True
+        finally:
+            self.disabled = None
 
 
 class _Loader(SourceFileLoader):

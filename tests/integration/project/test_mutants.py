@@ -5,8 +5,9 @@ import sys
 from pathlib import Path
 
 import pytest
-from hack.mutants.conditions import instrument
-from hack.mutants.rules import RELATED_TESTS, RULES, source_files
+from hack.mutants.conditions import Mutant, instrument
+from hack.mutants.harmless import is_harmless, read_harmless
+from hack.mutants.rules import RULES
 from tests.support.paths import REPOSITORY
 
 RULE = """
@@ -25,9 +26,13 @@ def crash_unless(is_safe):
     if is_safe:
         return
     os._exit(1)
+
+def is_due(is_enabled, has_waited):
+    "This function is pure."
+    return is_enabled and has_waited
 """
 TESTS = """
-from rule import crash_unless, decide
+from rule import crash_unless, decide, is_due
 
 def test_unreadable():
     assert decide(False, False, True) == "hold"
@@ -41,13 +46,16 @@ def test_drained():
 def test_unknown():
     assert decide(True, False, None) == "unknown"
 
+def test_neither_operand_decides():
+    assert not is_due(False, False)
+
 def test_crash():
     crash_unless(True)
 """
 STAGE = """
 import pathlib, sys
-from hack.mutants.__main__ import run_stage
-sys.exit(run_stage([pathlib.Path("rule.py")], ["test_rule.py"], workers=2))
+from hack.mutants.__main__ import Stage, run_stage
+sys.exit(run_stage(Stage([pathlib.Path("rule.py")], ["test_rule.py"], workers=2)))
 """
 
 
@@ -64,18 +72,20 @@ def test_untested_and_weakly_tested_conditions_survive(tmp_path):
     result = run_mutants(tmp_path, TESTS)
 
     assert sorted(line for line in result.stdout.splitlines() if line.startswith("Survived")) == [
-        "Survived: rule.py:5: `not supported` is always False (reached by 0)",
-        "Survived: rule.py:7: `retained` is always False (reached by 1)",
+        "Survived: rule.py:20: is_due: `has_waited` is always True (reached by 0)",
+        "Survived: rule.py:20: is_due: `is_enabled` is always True (reached by 0)",
+        "Survived: rule.py:5: decide: `not supported` is always False (reached by 0)",
+        "Survived: rule.py:7: decide: `retained` is always False (reached by 1)",
     ]
-    assert "2 of 6 mutants survive these 5 tests." in result.stdout
+    assert "4 of 8 mutants survive these 6 tests." in result.stdout
     assert result.returncode == 1
 
 
-def test_a_test_that_fails_without_a_mutant_stops_the_run(tmp_path):
-    result = run_mutants(tmp_path, TESTS + "\ndef test_broken():\n    assert False\n")
+def test_a_test_that_fails_without_a_mutant_is_reported_and_notices_nothing(tmp_path):
+    result = run_mutants(tmp_path, TESTS + "\ndef test_broken():\n    assert not decide(1, 1, 1)\n")
 
     assert "test_rule.py::test_broken" in result.stdout
-    assert "Survived" not in result.stdout
+    assert "4 of 8 mutants survive" in result.stdout
     assert result.returncode == 2
 
 
@@ -85,8 +95,8 @@ def test_a_test_that_fails_without_a_mutant_stops_the_run(tmp_path):
         ("if a and b: pass", [("a", True), ("b", True), ("a and b", False)]),
         ("if a or b: pass", [("a", False), ("b", False)]),
         ("[x for x in y if a]", [("a", True)]),
-        ("def f() -> bool: return a and b", [("a", True), ("b", True)]),
-        ("def f() -> str: return a or 'default'", []),
+        ("x = a and b", [("a", True), ("b", True)]),
+        ("x = a or (b and c)", [("b", True), ("c", True), ("a", False), ("b and c", False)]),
         ("if TYPE_CHECKING: pass", []),
     ],
 )
@@ -97,6 +107,25 @@ def test_each_condition_is_replaced_by_the_value_that_disables_it(source, expect
 
 
 def test_the_rules_name_existing_files():
-    paths = [*RELATED_TESTS, *(path for rule in RULES for path in source_files(rule))]
+    paths = [path for rule in RULES.values() for path in (*rule.source_paths, *rule.test_paths)]
 
     assert [path for path in paths if not (REPOSITORY / path).exists()] == []
+
+
+@pytest.mark.parametrize(
+    ("function", "condition", "expected"),
+    [
+        ("describe", "new", True),
+        ("decide", "is_due", True),
+        ("decide", "is", False),
+        ("new", "is_due", False),
+    ],
+)
+def test_mutant_is_harmless_only_if_it_or_its_function_is_listed(function, condition, expected):
+    harmless = {"rule.py": {"describe": "all", "decide": ["is_due"]}}
+
+    assert is_harmless(Mutant("src/rule.py", 1, function, condition, False), harmless) == expected
+
+
+def test_harmless_mutants_belong_to_the_rules():
+    assert read_harmless().keys() <= {path.name for rule in RULES.values() for path in rule.source_paths}
