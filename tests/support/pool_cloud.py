@@ -59,6 +59,8 @@ class CloudPool(MemberPool):
         #: The members whose instances cannot be created, and those whose instances cannot be destroyed.
         self.broken: set[str] = set()
         self.protected: set[str] = set()
+        #: Whether each apply fails for a resource on which no member and no output depends.
+        self.has_broken_record = False
         #: The settings of each running instance by member, in the order of creation.
         self.servers: dict[str, Object] = {}
         #: The variable `os` with which each instance was created.
@@ -199,6 +201,8 @@ class CloudPool(MemberPool):
             self._outputs = pool_outputs(wanted)
         errors = [f"{address(name)}: {self.creation_error}" for name in failed]
         errors += (f"{address(name)}: the server is protected" for name in stuck)
+        if self.has_broken_record:
+            errors.append("module.role.record.pool: the name is taken")
         outcome: Any = "failed" if errors else "succeeded"
         tail = errors[0].partition(": ")[2] if errors else ""
         self._finish(job, outcome, tail=tail, errors=tuple(errors[:10]), state=self._outputs)

@@ -25,11 +25,15 @@ LOST_NODE_REF: Final = "captf.io/lost-node-ref"
 EXEMPT_OUTAGE: Final = timedelta(minutes=5)
 
 
-def adds_data_disks(inputs: RunInputs | None) -> bool:
-    """Return whether the inputs of a machine or pool add a data disk."""
+def adds_data_disks(*applies: RunInputs | None) -> bool:
+    """Return whether the inputs of one of these applies add a data disk.
+
+    Pass the last successful apply and the latest started one, because a failed apply can create instances too.
+    """
     # The search saves parsing the inputs of every other machine.
-    return (
+    return any(
         inputs is not None and DATA_DISKS.encode() in inputs.files.tfvars and has_data_disks(inputs.tfvars())
+        for inputs in applies
     )
 
 

@@ -111,7 +111,7 @@ class PoolFacts:
 
     @cached_property
     def has_data_disks(self) -> bool:
-        return adds_data_disks(self.applied)
+        return adds_data_disks(self.applied, self.attempted)
 
     @cached_property
     def attempted_members(self) -> MemberSettings:

@@ -235,6 +235,19 @@ def test_member_without_an_origin_counts_as_current(harness: Harness) -> None:
     assert (pool.members().keys(), outdated(pool)) == (old, 0)
 
 
+def test_member_with_data_disks_is_exempt_although_its_apply_keeps_failing(harness: Harness) -> None:
+    pool = start(harness, None)
+    old = set(pool.servers)
+    pool.has_broken_record = True
+    pool.edit(**DATA_DISKS)
+    pool.change(replicas=REPLICAS + 1)
+    pool.run(8, seconds=61)
+    (new,) = (machine for name, machine in pool.machines().items() if name not in old)
+    assert harness.status_and_reason(POOL, NAME, "ApplyJobSucceeded") == "False/ApplyFailed"
+    assert is_node_ready(new)
+    assert keys.SKIP_REMEDIATION in annotations_of(new)
+
+
 def test_new_member_with_data_disks_that_goes_silent_stalls_the_rollout(harness: Harness) -> None:
     pool = start(harness, **DATA_DISKS)
     old = set(pool.servers)
