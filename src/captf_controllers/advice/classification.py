@@ -25,7 +25,13 @@ from captf_controllers.capi.machine_problems import (
     kubelet_mismatch,
     provisioned_at,
 )
-from captf_controllers.capi.node_health import node_name, owner_condition, silent_node, unhealthy_node
+from captf_controllers.capi.node_health import (
+    node_name,
+    not_ready_deadline,
+    owner_condition,
+    silent_node,
+    unhealthy_node,
+)
 from captf_controllers.capi.owners import owner_reference
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.observe.exemptions import EXEMPT_OUTAGE, is_exempt
@@ -316,10 +322,13 @@ def classify_machine(machine: Object, now: datetime) -> Classification | None:
 
 
 def outage_deadline(machine: Object) -> datetime | None:
-    """Return from when a Machine whose Node is down needs a person, or None if its Node is not down."""
+    """Return from when a Machine whose Node is down needs a person, or None if its Node is not down.
+
+    A Node that reports that it is not Ready counts only if no health check replaces its Machine.
+    """
     node = silent_node(machine)
     if node is None:
-        return None
+        return not_ready_deadline(machine) if is_exempt(machine) else None
     return node.since + (EXEMPT_OUTAGE if is_exempt(machine) else _LONG_OUTAGE)
 
 

@@ -28,6 +28,8 @@ _MACHINE_FINALIZER: Final = "machine.cluster.x-k8s.io"
 _MAX_QUOTED_BYTES: Final = 400
 #: The time that Cluster API gets to update a Machine after a pause.
 _UPDATE_TIMEOUT: Final = timedelta(minutes=1)
+#: A kubelet that reports a problem often recovers, for example once the network plugin has started.
+_NOT_READY_TIMEOUT: Final = timedelta(minutes=30)
 
 
 class UnhealthyNode(NamedTuple):
@@ -73,6 +75,14 @@ def silent_node(machine: Object) -> UnhealthyNode | None:
     """Return the problem of a Machine's Node, unless its kubelet has reported that problem and therefore still runs."""
     node = unhealthy_node(machine)
     return None if node is None or node.kubelet_reports or is_node_ready(machine) else node
+
+
+def not_ready_deadline(machine: Object) -> datetime | None:
+    """Return from when a Node whose kubelet reports that it is not Ready counts as failed, or None for another Node."""
+    node = unhealthy_node(machine)
+    if node is None or not node.kubelet_reports or node.condition["type"] != "NodeReady":
+        return None
+    return node.since + _NOT_READY_TIMEOUT
 
 
 def is_node_ready(machine: Object) -> bool:

@@ -371,6 +371,23 @@ def test_worker_whose_node_is_down_for_an_hour_needs_a_person(
     assert attention_series(harness) == set()
 
 
+def test_exempt_worker_whose_node_is_not_ready_for_30_minutes_needs_a_person(machine_case: Case) -> None:
+    case, harness = machine_case, machine_case.harness
+    case.provision(drift={"intervalSeconds": 0}, variables={"data_disks_gib": [10]})
+    report_node(harness, "False", "NodeNotReady", case.name)
+    case.settle()
+    case.advance(1700)
+    case.settle()
+    if "activeJob" in case.object["status"]:
+        case.end()
+    assert case.settle() == 100, "no event starts the reconcile that raises the alert"
+    assert attention_series(harness) == set()
+
+    case.advance(100)
+    case.settle()
+    assert attention_series(harness) == {(case.kind, case.name, "NodeUnhealthy")}
+
+
 def test_node_of_an_externally_managed_machine_raises_no_alert(machine_case: Case) -> None:
     machine_case.provision()
     do.mark_externally_managed(machine_case)
