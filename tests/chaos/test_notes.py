@@ -191,3 +191,13 @@ def test_note_keeps_the_address(fleet: Fleet, end: str, is_moved: bool) -> None:
     ipam.step()
     assert kept not in map(name_of, env.stored(IP_ADDRESS_CLAIM))
     assert bool(notes(fleet)) == (end == "the pool is full")
+
+
+def test_outage_of_the_ipam_provider_releases_no_address(fleet: Fleet) -> None:
+    ipam = Allocator(fleet.env.client, TEAM, "nodes", ["10.0.0.10", "10.0.0.11"])
+    leave_running(fleet, add_machine_with_address(fleet, ipam))
+    kept = ipam.allocated()
+    new = fleet.add_machine(addressesFromPools=[ipam.pool])
+    fleet.run(300)
+    fleet.wait_for(f"{new.name} is Ready", lambda: ipam.step() or fleet.is_ready(new), 300)
+    assert kept.items() < ipam.allocated().items()
