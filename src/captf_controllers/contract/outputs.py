@@ -107,7 +107,6 @@ class OutputFacts:
         applied: Whether the state has an inputs hash, which means that an apply completed and wrote all outputs.
         resources: The number of resources in a machine's state that the last check found.
         provisioned_resources: That number when the machine was provisioned, or 0 before then.
-        missing: The number of resources in an account that the last check did not find.
         provisioned: Whether the machine has been provisioned.
         adopted_and_checked: Whether the machine has adopted its state, and a check has updated the outputs since.
     """
@@ -117,7 +116,6 @@ class OutputFacts:
     applied: bool = True
     resources: int = 0
     provisioned_resources: int = 0
-    missing: int = 0
     provisioned: bool = True
     adopted_and_checked: bool = False
 
@@ -453,9 +451,10 @@ def _map_machine(collector: _Collector, facts: OutputFacts) -> OutputsResult:
     provider_id = collector.read("provider_id", string(0, 512), null="")
     fewer = facts.provisioned_resources - facts.resources
     if facts.applied and fewer > 0 and (provider_id == "" or not facts.resources):
-        # `fewer` includes the files of earlier Jobs, which no check finds.
-        total = facts.resources + facts.missing if facts.missing else facts.provisioned_resources
-        return _terminated(f"{facts.missing or fewer} of its {total} resources were not found")
+        # A machine reports this only if its state lists no missing resource, for example after `captf state rm`.
+        return _terminated(
+            f"{fewer} of its {facts.provisioned_resources} resources are no longer in the state"
+        )
     addresses = collector.read("addresses", _addresses)
     domain = collector.read("failure_domain", string(1, 256), null="")
     interruptible = collector.read("interruptible", boolean, null=False)

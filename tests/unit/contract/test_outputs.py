@@ -377,8 +377,9 @@ def test_arbitrary_outputs_never_raise(kind: str, values: dict[str, Any]) -> Non
     assert result.condition.status == "True" or result.condition.message
 
 
-def test_count_of_missing_resources_omits_the_files_of_the_job() -> None:
-    facts = {"applied": True, "provisioned_resources": 4, "resources": 2, "missing": 1}
+def test_machine_whose_instance_has_left_the_state_is_terminated() -> None:
+    facts = {"applied": True, "provisioned_resources": 3, "resources": 2}
     result = mapped("TerraformMachine", MACHINE | {"provider_id": None}, **facts)
     assert result.health is not None
-    assert result.health.message.endswith("1 of its 3 resources were not found")
+    assert result.health.state == "terminated"
+    assert result.health.message.endswith("1 of its 3 resources are no longer in the state")

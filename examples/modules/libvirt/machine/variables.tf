@@ -47,7 +47,7 @@ variable "disk_gib" {
 }
 
 variable "data_disks_gib" {
-  description = "The size of each blank data disk in GiB. The first is /dev/disk/by-id/virtio-data0. They are destroyed with the VM, so give such workers the class stateful."
+  description = "The size of each blank data disk in GiB. The first is /dev/disk/by-id/virtio-data0. They are destroyed with the VM."
   type        = list(number)
   default     = []
 

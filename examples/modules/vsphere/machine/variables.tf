@@ -51,7 +51,7 @@ variable "disk_gib" {
 }
 
 variable "data_disks_gib" {
-  description = "The size of each blank data disk in GiB. The first is SCSI unit 1. They are destroyed with the VM, so give such workers the class stateful."
+  description = "The size of each blank data disk in GiB. The first is SCSI unit 1. They are destroyed with the VM."
   type        = list(number)
   default     = []
 
