@@ -11,7 +11,7 @@ from tests.chaos import actions, backup_file, starting_points
 from tests.chaos.backup_file import BackupFile
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, MACHINE_REF, POOL_REF, ObjectRef
-from tests.chaos.fleet import PLAIN_VMS, Fleet
+from tests.chaos.fleet import JOB_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.known_issues import KnownIssue
 from tests.chaos.starting_points import StartingPoint
 from tests.chaos.test_invariants import PROFILE, ManagementCluster, run_sequence
@@ -113,11 +113,14 @@ def test_miss_from_before_the_backup_does_not_count_as_the_first_of_two_checks(p
 
 def test_check_time_in_a_restored_state_does_not_count_as_a_second_check(pool: Fleet) -> None:
     env, members = pool.env, pool.members
-    pool.stop_remediation(members[0])
     miss_member(pool, members[0], 900)
     pool.run(5)
     env.advance(300)  # Only a late check stores its time.
-    pool.wait_for("a late check", lambda: "checked" in str(env.state_of(POOL_REF).document["outputs"]), 60)
+    pool.wait_for("a late check starts", lambda: env.unfinished_jobs(POOL_REF), 60)
+    env.advance(JOB_SECONDS)
+    # The backup comes before the next reconcile, which would replace the member.
+    env.runner.finish(*env.unfinished_jobs(POOL_REF))
+    assert env.state_of(POOL_REF).document["outputs"]["captf_missing"]["value"]["checked"]
     backup_file.restore(env, take(pool))
     env.cloud.api_down = True
     assert not pool.run(300, until=lambda: pool.members != members)

@@ -39,8 +39,8 @@ def test_address_survives_a_foreground_deletion_until_the_destroy(tenant: Tenant
         with pytest.raises(ApiError, match="failed calling webhook"):
             machine.touch()
         tenant.drain("m1", "Foreground")
-        # The webhook is down, so the garbage collector cannot send this deletion itself.
-        client.delete(TERRAFORM_MACHINE, "m1", namespace, propagation_policy="Foreground")
+        # The webhook is down, so the API server admits only the deletion of a collection.
+        client.delete_collection(TERRAFORM_MACHINE, namespace, propagation_policy="Foreground")
         tenant.wait(
             lambda: all(map(is_deleting, machine.retainable_secrets())), "the Secrets are terminating"
         )
