@@ -39,7 +39,7 @@ _SIZE_VARIABLES = ("CI", "CAPTF_CHAOS_EXAMPLES", "CAPTF_CHAOS_STEPS", "CAPTF_INT
 _OUTCOME = re.compile(r"^(\S+\.py::.+) (PASSED|FAILED|ERROR)$", re.MULTILINE)
 #: The lines that `tests/chaos/conftest.py` adds to pytest's summary.
 _EXCUSED = re.compile(r"^Harms excused by (\S+): (\d+)$", re.MULTILINE)
-_WAITING = re.compile(r"^Sequences that waited for a person: (\d+)$", re.MULTILINE)
+_WAITING = re.compile(r"^Sequences that waited for a person because of (.+): (\d+)$", re.MULTILINE)
 #: The last line of pytest. A process that `os._exit(1)` has ended lacks it, and reports no failed test.
 _TOTALS = re.compile(r"^=+ .+ in \d.* =+$", re.MULTILINE)
 _COMPLETED = (pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED, pytest.ExitCode.NO_TESTS_COLLECTED)
@@ -55,8 +55,8 @@ class Round:
     replays: list[str]
     #: The number of excused harms, by the anchor of a row in docs/known-issues.md.
     excused: dict[str, int]
-    #: The number of sequences that needed a person after their faults had ended.
-    waiting: int = 0
+    #: The number of sequences that needed a person after their faults had ended, by their causes.
+    waiting: dict[str, int]
 
 
 def fresh_seed() -> int:
@@ -95,7 +95,8 @@ def run_round(selection: tuple[str, ...], options: Sequence[str], seconds: float
     assignments = [f"{name}={value}" for name, value in variables.items()]
     replays = [shlex.join([*assignments, *command, *arguments]) for arguments in failures]
     excused = {issue: int(count) for issue, count in _EXCUSED.findall(text)}
-    return Round(selection, len(outcomes), replays, excused, sum(map(int, _WAITING.findall(text))))
+    waiting = {causes: int(count) for causes, count in _WAITING.findall(text)}
+    return Round(selection, len(outcomes), replays, excused, waiting)
 
 
 def search(minutes: float, workers: int, options: Sequence[str]) -> list[Round]:
@@ -144,10 +145,13 @@ def report(rounds: Sequence[Round]) -> str:
     if replays := [replay for result in rounds for replay in result.replays]:
         lines += ["To replay a failure, run its command:", *(f"  {replay}" for replay in replays)]
     lines.append(f"The search has ended. {summarize(rounds)}")
-    lines.append(f"Sequences that ended waiting for a person: {sum(result.waiting for result in rounds)}.")
+    waiting: Counter[str] = Counter()
     excused: Counter[str] = Counter()
     for result in rounds:
+        waiting.update(result.waiting)
         excused.update(result.excused)
+    lines.append(f"Sequences that ended waiting for a person: {waiting.total()}.")
+    lines += [f"{count:7}  {causes}" for causes, count in waiting.most_common()]
     if excused:
         lines.append("Excused harms for each known issue in docs/known-issues.md:")
         lines += [f"{count:7}  {issue}" for issue, count in excused.most_common()]

@@ -204,7 +204,7 @@ def delete_dead_machines(fleet: Fleet) -> None:
     cloud = fleet.env.cloud
     for ref in sorted(cloud.keeps_data):
         if not servers(fleet, ref):
-            cloud.waits_for_person.add("a machine with data disks has lost its VM")
+            cloud.waits_for_person.add("a lost VM with data disks")
             fleet.delete_machine(ref)
 
 

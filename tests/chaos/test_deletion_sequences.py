@@ -147,6 +147,8 @@ def finish_deletion(env: CheckedEnvironment, ref: ObjectRef) -> None:
     actions.delete(env, ref)  # An event may have replaced the object.
     run_jobs(env, ref, 601)
     reconcile(env, ref)
+    if env.has_finalizer(ref) and not env.unfinished_jobs(ref):
+        env.cloud.waits_for_person.add("a blocked deletion")
     actions.set_deletion_policy(env, ref, "Destroy")
     actions.abandon(env, ref, "uid")
     for _ in range(4):

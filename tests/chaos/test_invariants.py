@@ -423,6 +423,8 @@ class ManagementCluster(RuleBasedStateMachine):
         env = self.env
         actions.recreate_identity(env, ref)
         self._reconcile_until_deleted(ref, "succeeded")
+        if env.has_finalizer(ref):
+            env.cloud.waits_for_person.add("a blocked deletion")
         if env.has_finalizer(ref) and not try_abandon:
             actions.confirm_destroy(env, ref, allow_missing=True)
             self._reconcile_until_deleted(ref, "succeeded")
