@@ -116,3 +116,24 @@ def test_member_names_are_host_names(pool: str) -> None:
 def test_long_pool_name_is_hashed_as_in_cluster_api() -> None:
     assert names.pool_label_value("a" * 63) == "a" * 63
     assert names.pool_label_value("a" * 64) == "hash_2W8PhQ_z"
+
+
+@pytest.mark.parametrize(
+    ("replicas", "deleted", "newest", "added", "removed"),
+    [
+        pytest.param(4, 1, 0, 1, [], id="no scale-in"),
+        pytest.param(3, 1, 0, 1, ["unanswered"], id="scale-in and one deletion"),
+        pytest.param(3, 2, 0, 2, ["unanswered"], id="scale-in and two deletions"),
+        pytest.param(3, 1, 10, 0, [], id="the replacement is the unanswered creation"),
+    ],
+)
+def test_unanswered_creation_does_not_take_the_place_of_a_deleted_member(
+    replicas: int, deleted: int, newest: int, added: int, removed: list[str]
+) -> None:
+    members = [
+        Member(name="unanswered", created=newest, has_instance=False, failures=1, may_have_untracked_vm=True),
+        *(Member(name=f"deleted-{number}", stage="draining", deleted=10) for number in range(deleted)),
+        *(Member(name=f"running-{number}", ready=True) for number in range(3 - deleted)),
+    ]
+    changes = decide(members, replicas, [])
+    assert (len(changes.add), list(changes.remove)) == (added, removed)
