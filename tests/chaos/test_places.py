@@ -108,7 +108,7 @@ def test_change_of_region_waits_for_approval(ready: CheckedEnvironment, target: 
     [plan] = pending_plans(ready)
     assert (plan["summary"]["missing"], plan["summary"]["changedSettings"]) == (1, "variables.region")
     assert "variables.region" in ready.condition(*target, "ApplyJobSucceeded")["message"]
-    assert len(ready.jobs(target.name, op="apply")) == 2
+    assert len(ready.jobs(target.name, op="apply")) == 3, "the creation, the first miss and its retry"
     actions.approve_plans(ready, target)
     run_normally(ready, 3)
     [resource] = ready.cloud.tracked(target)

@@ -211,6 +211,21 @@ def test_missed_member_whose_node_returns_is_not_created_again(pool: CloudPool, 
     assert (len(pool.servers), member in pool.servers) == (3, ending == "the instance is found")
 
 
+@pytest.mark.parametrize(("misses", "outcome"), [(1, "True/InputsApplied"), (9, "False/AwaitingApproval")])
+def test_edit_needs_an_approval_only_if_two_applies_miss_a_resource(
+    pool: CloudPool, misses: int, outcome: str
+) -> None:
+    change_variables(pool)
+    applies = 0
+    for _ in range(16):
+        pool.settle()
+        is_apply = pool.harness.get(POOL, NAME)["status"].get("activeJob", {}).get("operation") == "apply"
+        applies += is_apply
+        pool.hidden = {max(pool.servers)} if is_apply and applies <= misses else set()
+        pool.run(1, seconds=130)
+    assert (applies, pool.condition("InputsApplied")[0]) == (2, outcome)
+
+
 def test_new_miss_neither_restarts_nor_shares_the_wait_of_an_earlier_one(pool: CloudPool) -> None:
     miss_once(pool)
     applies = pool.applies
