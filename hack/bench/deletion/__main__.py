@@ -3,8 +3,8 @@
 The API server, the garbage collector and the manager with its webhooks are real. Cluster API and the Jobs are
 simulated. Bytes count in both directions, and include headers and watches.
 
-Use etcd 3.5.13 or newer. With an older etcd, the API server reads a whole namespace for each list, so the large
-cluster takes hours. Only the CPU times need an idle machine.
+Use etcd 3.5.13 or newer. With an older etcd, the API server reads a whole namespace for each list. On a busy machine,
+the CPU times vary, and so does the number of events that one reconcile combines.
 
 The exit status is 1 if a limit is exceeded.
 """

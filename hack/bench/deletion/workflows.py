@@ -78,11 +78,19 @@ def rescue(env: Environment, size: int) -> Results:
     env.settle()
     with env.measure_manager(size) as cost:
         command = env.measure_command(size, "rescue", source, "--to", target, "--yes")
+        yield "`captf rescue`", command
         env.settle()
+        expected = len(env.fleet.jobs) + size
         env.restart_manager()
-        env.wait("rescued objects", lambda: env.count(target, TERRAFORM_CLUSTER, TERRAFORM_MACHINE))
+        # The manager may start every destroy before it cleans up the first machine. Both count as progress.
+        env.wait(
+            "rescued objects and destroys to start",
+            lambda: (
+                env.count(target, TERRAFORM_CLUSTER, TERRAFORM_MACHINE)
+                + max(expected - len(env.fleet.jobs), 0)
+            ),
+        )
         env.wait("Jobs", lambda: env.count(target, JOB))
-    yield "`captf rescue`", command
     yield "Destroy after a rescue", cost
 
 
