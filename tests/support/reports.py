@@ -29,9 +29,11 @@ def save_report(harness: Harness, job: Object, report: str, data: dict[str, str]
 def assert_documented(command: str, output: str) -> None:
     """Assert that docs/cli.md shows this output for `captf COMMAND`. `UPDATE_GOLDEN=1` updates the page instead.
 
-    A real API server uses the real time, so every timestamp is replaced by a fixed one.
+    A real API server uses the real time and random UIDs, so timestamps and the hash in a Job's name get fixed values.
     """
-    page, output = _PAGE.read_text(), re.sub(r"\d{4}-\d\d-\d\dT[\d:]{8}Z", "2026-01-01T00:09:50Z", output)
+    page = _PAGE.read_text()
+    output = re.sub(r"\d{4}-\d\d-\d\dT[\d:]{8}Z", "2026-01-01T00:09:50Z", output)
+    output = re.sub(r"(?<=-apply-a1-)[0-9a-f]{6}", "37fd4f", output)
     (sample,) = re.finditer(rf"^\$ captf {re.escape(command)}\n((?:.*\n)*?)```", page, re.MULTILINE)
     if os.environ.get("UPDATE_GOLDEN"):
         _PAGE.write_text(page[: sample.start(1)] + output + page[sample.end(1) :])

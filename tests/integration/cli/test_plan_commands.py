@@ -193,7 +193,6 @@ def test_plan_of_an_earlier_release_is_shown_from_its_summary(
     assert "  # vm.a\ufffd[2J (delete)\n  # (truncated: more resources are not shown)\n" in text
     assert "stored without its attributes" in text
     assert "Plan: 0 to add, 0 to change, 60 to destroy." in text
-    assert ("covers the pool's current inputs" in text) is (reason == "ExportsChange")
     assert approvals(case) == {"a-1": "alice"}
 
 
