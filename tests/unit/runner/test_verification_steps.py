@@ -22,7 +22,7 @@ from captf_controllers.runner.plan.not_found_verification import (
     provider_list,
     read_verification,
 )
-from captf_controllers.runner.plan.refresh_result import RefreshResult, State
+from captf_controllers.runner.plan.refresh_result import NO_REFRESH, RefreshResult, State
 from captf_controllers.runner.redaction import credentials_directory
 
 CLOUD = "example/cloud"
@@ -230,3 +230,7 @@ def test_only_the_keys_of_the_mounted_secret_are_credentials(tmp_path: Path) -> 
     (tmp_path / REQUEST_FILE).write_text("{}")
     expected = PodCredentials({"KEY": b"key"}, {}, (), {}).fingerprint("")
     assert read_verification(tmp_path, config, {}).credentials == expected
+
+
+def test_job_that_verifies_nothing_proceeds() -> None:
+    assert Verification().next_step(NO_REFRESH) == Step.PROCEED

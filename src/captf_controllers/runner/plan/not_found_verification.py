@@ -191,6 +191,8 @@ class Verification:
 
     def _stop(self, refreshed: RefreshResult) -> Stop | None:
         """Return the first reason why the resources that a refresh did not find may still exist, if there is one."""
+        if not refreshed.missing:
+            return None  # A Job that verifies nothing, such as a first apply, has no state to examine.
         if stop := self._stop_for_another_account(refreshed):
             return stop
         if stop := self._stop_for_name_in_doubt(refreshed):
