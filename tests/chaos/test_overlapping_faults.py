@@ -112,16 +112,19 @@ def resize_pool(fleet: Fleet, ref: ObjectRef) -> None:
 
 
 def end_doubts_about_names(fleet: Fleet, ref: ObjectRef) -> None:
-    """After a restore, another name waits for a user if no Node can show that the VM is the object's own."""
+    """After a restore or a miss, another name waits for a user if no Node can show that the VM is the object's own."""
     cloud = fleet.env.cloud
-    if reused := cloud.reused_ids.intersection(fleet.env.state_of(ref).ids or ()):
+    was_restored = ledger_keys.RESTORED in annotations_of(fleet.env.get(*ref))
+    if was_restored and (reused := cloud.reused_ids.intersection(fleet.env.state_of(ref).ids or ())):
         cloud.excuse_wait(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
         cloud.reused_ids -= reused
     if cloud.modules[ref].server_type == TYPE_WITH_MAC:
         return  # CAPTF recognizes the object's own servers.
     for server in cloud.tracked(ref, "server"):
+        machine = cloud.existing[server].machine
         # A member has no Node if its apply has failed and reported no provider ID.
-        if cloud.existing[server].machine not in cloud.nodes and cloud.new_names.pop(server, None):
+        is_in_doubt = machine not in cloud.nodes and (was_restored or machine in cloud.misses)
+        if is_in_doubt and cloud.new_names.pop(server, None):
             cloud.excuse_wait(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
 
 
@@ -132,8 +135,7 @@ def end_faults(fleet: Fleet) -> None:
     fleet.env.cloud.denied.clear()
     fleet.without_digest.clear()
     for ref in fleet.refs:
-        if ledger_keys.RESTORED in annotations_of(fleet.env.get(*ref)):
-            end_doubts_about_names(fleet, ref)
+        end_doubts_about_names(fleet, ref)
     fleet.run(NODE_SECONDS)
 
 
