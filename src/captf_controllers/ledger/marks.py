@@ -25,6 +25,13 @@ ACCEPT_STATE: Final = ledger_keys.OBSERVED_STATE
 FAILED_CREATIONS: Final = ledger_keys.FAILED_CREATIONS
 #: The annotations that a restore adds to a cluster, machine or pool. They are harmless on a copy of its manifest.
 AFTER_RESTORE: Final = {ledger_keys.RESTORED: keys.TRUE}
+#: The annotations that may be the only copy of their record. An object has none of them in ordinary operation.
+WITHOUT_COPY: Final = (
+    ledger_keys.FAILED_CREATIONS,
+    ledger_keys.MISSING_RESOURCES,
+    ledger_keys.RESTORED,
+    ledger_keys.UNCONFIRMED_APPLY,
+)
 
 _MAX_FAILED_CREATIONS: Final = 20
 _MAX_FAILED_CREATIONS_LENGTH: Final = 4096

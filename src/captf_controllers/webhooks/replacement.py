@@ -1,8 +1,8 @@
-"""Denies an update that would drop the finalizer of a terminating object by accident. All functions are pure.
+"""Denies an update that would drop metadata by accident which the manager cannot restore. All functions are pure.
 
-`kubectl replace` and Argo CD's `Replace=true` overwrite an object with its manifest, which has no finalizer. A
-terminating object would disappear at once, and the garbage collector would delete its state. A live object gets the
-finalizer back from the manager.
+`kubectl replace` and Argo CD's `Replace=true` overwrite an object with its manifest, which has neither a finalizer nor
+the ledger's annotations. A terminating object would disappear at once, and the garbage collector would delete its
+state. A live object gets the finalizer back from the manager, and also each annotation that follows from its Secrets.
 
 An admission request does not show whether it is a PUT or a PATCH. A replacement differs from the deliberate removal of
 the finalizer because it also drops the owner references, or the annotation that records an apply.
@@ -10,22 +10,40 @@ the finalizer because it also drops the owner references, or the annotation that
 
 from __future__ import annotations
 
+from captf_controllers.api.conditions import FALSE, STATE_READABLE
 from captf_controllers.api.finalizers import finalizer_of
-from captf_controllers.ledger.marks import START_FRESH
+from captf_controllers.json_paths import list_at
+from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH, WITHOUT_COPY
 from captf_controllers.webhooks.policy import forbidden
 from captf_runtime.objects import Object, annotations_of, has_finalizer, is_deleting, owner_references
 from captf_runtime.webhook import Violation
 
 
 def check_replacement(kind: str, new: Object, old: Object | None) -> list[Violation]:
-    """Deny the replacement of a terminating cluster, machine or pool. `old` is None on a create."""
-    if old is None or not is_deleting(old) or not is_replacement(kind, new, old):
+    """Deny a replacement of a cluster, machine or pool that would lose something. `old` is None on a create."""
+    if old is None or not is_replacement(kind, new, old):
         return []
-    message = (
-        "replacing this terminating object would remove its finalizer, so its state would be deleted without a "
-        "destroy. Use kubectl apply instead. If the deletion does not finish, run captf why"
-    )
-    return [forbidden("metadata.finalizers", message)]
+    if is_deleting(old):
+        message = (
+            "replacing this terminating object would remove its finalizer, so its state would be deleted without a "
+            "destroy. Use kubectl apply instead. If the deletion does not finish, run captf why"
+        )
+        return [forbidden("metadata.finalizers", message)]
+    if lost := [key for key in _only_records(old) if key not in annotations_of(new)]:
+        message = (
+            f"replacing this object would remove {', '.join(lost)}, and CAPTF has no other copy of that record. "
+            "Use kubectl apply instead"
+        )
+        return [forbidden("metadata.annotations", message)]
+    return []
+
+
+def _only_records(obj: Object) -> list[str]:
+    """Return the object's annotations that the manager could not write again. Two of them need a readable state."""
+    conditions = list_at(obj, "status", "conditions")
+    is_held = any(one["type"] == STATE_READABLE and one["status"] == FALSE for one in conditions)
+    keys = (*WITHOUT_COPY, START_FRESH, ACCEPT_STATE) if is_held else WITHOUT_COPY
+    return [key for key in keys if key in annotations_of(obj)]
 
 
 def is_replacement(kind: str, new: Object, old: Object) -> bool:

@@ -742,6 +742,35 @@ def test_terminating_object_cannot_be_replaced(
         admission.admin.get(*admission.address(terminating))
 
 
+@pytest.mark.parametrize("record", ["failed-creations", "losses", "restored", "unconfirmed-apply"])
+def test_object_with_the_only_copy_of_a_record_cannot_be_replaced(
+    admission: AdmissionEnvironment, record: str
+) -> None:
+    key = f"captf.io/{record}"
+    obj = create_managed(admission, TERRAFORM_CLUSTER, "annotation")
+    admission.patch(obj, metadata={"annotations": {key: "true"}})
+    with denied("metadata.annotations", message=key):
+        replace_with_manifest(admission, obj)
+    admission.patch(obj, metadata={"annotations": {key: None}})
+    replace_with_manifest(admission, obj)
+
+
+def test_object_whose_state_is_lost_keeps_the_sign_of_its_apply(admission: AdmissionEnvironment) -> None:
+    obj = create_managed(admission, TERRAFORM_CLUSTER, "annotation")
+    lost = {
+        "type": "StateReadable",
+        "status": "False",
+        "reason": "StateLost",
+        "message": "",
+        "lastTransitionTime": "2026-01-01T00:00:00Z",
+    }
+    admission.patch(obj, status={"conditions": [lost]})
+    with denied("metadata.annotations", message=START_FRESH):
+        replace_with_manifest(admission, obj)
+    admission.patch(obj, status={"conditions": [lost | {"status": "True"}]})
+    replace_with_manifest(admission, obj)
+
+
 def test_no_object_loses_its_finalizer_in_a_replacement_without_a_manager(
     admission: AdmissionEnvironment,
 ) -> None:
