@@ -68,7 +68,7 @@ def test_ctrl_c_destroys_and_a_failed_destroy_keeps_its_state(tmp_path: Path) ->
         **options,
     ) as process:
         output = ""
-        while "touch server" not in output and (line := process.stdout.readline()):
+        while not (tmp_path / "server").exists() and (line := process.stdout.readline()):
             output += line
         # Ctrl-C reaches the whole process group, so it also ends a `tee` that reads the output.
         os.killpg(process.pid, signal.SIGINT)
