@@ -115,7 +115,13 @@ WITHOUT_REFRESH: dict[str, Row] = {
     "another image and no resource in an account": (EDITED, state(""), state(""), {}, Step.REQUIRE_REFRESH),
     "first miss": (DROPS, STORED, NO_VM, {}, "for the first time"),
     "first miss of a Ready Node's VM": (READY, STORED, NO_VM, {}, "is Ready"),
-    "first miss of a Ready Node's disk": (READY, STORED, state("vm.a", name="own"), {}, Step.PROCEED),
+    "first miss of a Ready Node's disk": (
+        replace(READY, noted=frozenset()),
+        STORED,
+        state("vm.a", name="own"),
+        {},
+        "for the first time",
+    ),
     "missed instance": (USUAL, MISSED, NO_VM, recorded(Stage.MISSING_INSTANCE), Step.REMOVE_RENAMED),
     "missed instance of a Ready Node": (READY, MISSED, NO_VM, recorded(Stage.MISSING_INSTANCE), "is Ready"),
     "moved instance": (USUAL, MISSED, NO_VM, recorded(Stage.MOVED), "has probably moved"),
@@ -153,6 +159,32 @@ def plan_without_refresh(
 def test_step_of_a_destroy_without_a_refresh(situation: str) -> None:
     verification, before, seen, history, expected = WITHOUT_REFRESH[situation]
     assert_step(verification.next_step(plan_without_refresh(verification, before, seen, history)), expected)
+
+
+def test_destroy_without_a_refresh_spares_a_reused_id_while_another_member_is_ready() -> None:
+    addresses = 'vm.a["down"] vm.a["m"]'
+    before = state(addresses, 'vm.a["down"]', name="own")
+    before["outputs"]["instances"] = {"value": [{"member": "m"}]}
+    seen = state('vm.a["down"]', name="other")
+    seen["resources"] += state('vm.a["m"]', name="own")["resources"]
+
+    planned = plan_without_refresh(READY, before, seen, {})
+
+    assert READY.next_step(planned) == Step.REMOVE_RENAMED
+    assert planned.renamed == {'vm.a["down"]'}
+
+
+@pytest.mark.parametrize(("address", "is_kept"), [("box.a", True), ("vm.a", False)])
+def test_missed_resource_of_a_ready_node_stays_missing_unless_the_destroy_must_read_it(
+    address: str, *, is_kept: bool
+) -> None:
+    before = state("box.a vm.a", address)
+
+    planned = READY.without_refresh(RefreshResult.of(before, before))
+
+    assert READY.next_step(planned) == Step.PROCEED
+    assert bool(READY.kept_by_destroy(planned)) == is_kept
+    assert planned.found_vms == {"vm.a"}
 
 
 def test_stop_for_a_returned_member_names_only_what_is_still_missing() -> None:

@@ -282,7 +282,9 @@ class Verification:
             return stop
         if not self._may_skip_refresh(planned):
             return Step.REQUIRE_REFRESH
-        return _while_ready(planned.newly_missing, self.ready) or self._stop_for_unconfirmed_miss(planned)
+        # Waiting for the Node after the miss of another resource would never end: only this destroy stops the Node.
+        unseen = sorted(planned.instances_by_state.intersection(planned.newly_missing))
+        return _while_ready(unseen, self.ready) or self._stop_for_unconfirmed_miss(planned)
 
     def _may_skip_refresh(self, planned: RefreshResult) -> bool:
         if not self.changed:
@@ -318,15 +320,18 @@ class Verification:
         A missing resource is still deleted by its ID in two cases:
 
         - It is in `returned`: this Job's failed refresh has seen it under its old name.
-        - The Node is Ready, and the resource is not the instance.
+        - The Node of its machine or member is Ready, and the resource is not known to be the instance. It still counts
+          as missing, so that `kept_by_destroy` covers it. A VM does not, because the destroy stops unless it reads it.
         """
+        unseen = {one: planned.records[one] for one in planned.found if one not in returned}
+        running = planned.of_nodes(unseen.keys() & planned.missing_before, self.ready)
+        kept = {address: unseen[address] for address in running - planned.found_vms}
         renamed = {
             address: one._replace(is_renamed=True)
-            for address, one in planned.records.items()
-            if address in planned.found and address not in returned
-            if one.stage in INSTANCE or (one.was_missing and not self.ready)
+            for address, one in unseen.items()
+            if one.stage in INSTANCE or (one.was_missing and address not in running)
         }
-        missing = dict(sorted({**planned.missing, **renamed}.items()))
+        missing = dict(sorted({**planned.missing, **kept, **renamed}.items()))
         return replace(planned, missing=missing, was_skipped=True)
 
     def with_reused_ids(self, planned: RefreshResult, partial: RefreshResult) -> RefreshResult:
@@ -338,12 +343,8 @@ class Verification:
         addresses = partial.names_in_doubt if self.ready else partial.renamed
         reused = {address: partial.missing[address] for address in addresses}
         # The provider would report the deletion of a resource that it does not find as a success.
-        unseen = set(partial.missing)
-        if (
-            self.ready
-        ):  # The first miss of another resource would wait for a Node that only this destroy stops.
-            unseen &= partial.instances_by_state | partial.missing_before
-        reused |= {one: partial.missing[one] for one in (unseen & planned.found.keys()) - partial.renamed}
+        unseen = (partial.missing.keys() & planned.found.keys()) - partial.renamed
+        reused |= {one: partial.missing[one] for one in unseen}
         missing = dict(sorted({**planned.missing, **reused}.items()))
         return replace(planned, missing=missing, names_in_doubt=partial.names_in_doubt)
 
