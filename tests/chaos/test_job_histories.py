@@ -1,0 +1,231 @@
+"""No history of Jobs, faults and changed settings leaves a resource untracked, or changes someone else's.
+
+A rule for "not found" often matters only if several rare faults coincide. These histories need no API server, so one
+sequence plays hundreds of them. No user approves or overrides anything.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+from datetime import timedelta
+
+import pytest
+from tests.chaos.job_histories.jobs import Job, Operation
+from tests.chaos.job_histories.manager import Manager, Settings, listed_in
+from tests.chaos.job_histories.platform import (
+    START,
+    UNKNOWN_TYPE,
+    VM_TYPES,
+    Module,
+    Platform,
+    Resource,
+    attributes_in,
+)
+from tests.chaos.job_histories.promises import Promises
+from tests.chaos.profile import chaos_profile
+
+HISTORIES_PER_SEQUENCE = 300
+JOBS_BEFORE_DELETION = 4
+DESTROYS = 4
+
+
+def draw_module(chance: random.Random) -> Module:
+    vm_type = chance.choice(VM_TYPES)
+    match chance.choice(["cluster", "machine", "machine", "machine", "pool", "pool"]):
+        case "machine":
+            has_gateway = vm_type != UNKNOWN_TYPE and chance.random() < 0.3
+            return Module("machine", vm_type, reads_vm=chance.random() < 0.5, has_gateway=has_gateway)
+        case "pool":
+            return Module("pool", vm_type, has_data=chance.random() < 0.3)
+    return Module("cluster", vm_type)
+
+
+class History:
+    """The Jobs of one object, from its first state to its deletion."""
+
+    def __init__(self, chance: random.Random) -> None:
+        self.chance = chance
+        self.platform = Platform(draw_module(chance))
+        self.manager = Manager(self.platform)
+        self.promises = Promises(self.platform)
+        self.state = self.platform.first_state()
+        #: The state before the last Job, which the manager's cache may still show.
+        self.earlier_state = self.state
+        self.settings = Settings()
+        #: The keys, environments and variables that select another account or region.
+        self.wrong_values: set[str] = set()
+        # With few kinds of events in each history, the same ones meet more often.
+        self.events = [History.hide, *chance.sample(EVENTS, 4)]
+        print(self.platform.module)
+
+    def play(self) -> None:
+        choices: list[Operation] = (
+            ["refresh", "apply"] if self.platform.module.kind == "pool" else ["refresh"]
+        )
+        before_deletion = self.chance.choices(choices, k=self.chance.randint(0, JOBS_BEFORE_DELETION))
+        is_module_broken = self.chance.random() < 0.5
+        for op in [*before_deletion, *["destroy"] * DESTROYS]:
+            for event in self.chance.choices(self.events, k=self.chance.randint(0, 2)):
+                resource = self._draw_resource()
+                print(" ", event.__name__, resource.address)
+                event(self, resource)
+                self._wait(minutes=1)
+            job = self._run(op, is_module_broken=is_module_broken and op == "destroy")
+            if job.succeeded and (op == "destroy" or (op == "apply" and not job.is_in_account)):
+                return
+            if not attributes_in(self.state):
+                return
+            self._wait(minutes=1)
+
+    def _run(self, op: Operation, *, is_module_broken: bool) -> Job:
+        # A check runs with the applied variables.
+        settings = self.settings
+        if op == "refresh":
+            settings = settings._replace(variable=self.manager.witnessed.variable)
+        before = self.state
+        cached = self.earlier_state if self.chance.random() < 0.1 else before
+        stored = attributes_in(before)
+        resources = [self.platform.resources[address] for address in stored]
+        reached = [address for address in stored if self.chance.random() < 0.6] if is_module_broken else None
+        verification = self.manager.verification(op, settings, cached)
+        noted = self.manager.noted(cached)
+        job = Job(op, self.platform, verification, before, self.wrong_values.isdisjoint(settings), reached)
+        print(f"  {op} at {self.platform.now:%H:%M}: {job.is_in_account=} {reached=} {verification.ready=}")
+        job.run()
+        self.promises.check(job, before, resources, noted)
+        self.promises.record(job, resources)
+        self.manager.record(job, settings)
+        self.earlier_state = before
+        self.state = job.state
+        self._end_deleted_resources(job, resources)
+        return job
+
+    def _end_deleted_resources(self, job: Job, resources: list[Resource]) -> None:
+        for resource in resources:
+            is_replaced = self.platform.resources[resource.address] is not resource
+            if is_replaced and resource.is_instance and resource.node:
+                resource.node.ready_since = None
+                resource.node.ready_until = None
+            if job.op == "destroy" and job.is_in_account and resource in job.acted_on and resource.read():
+                self.delete(resource)
+
+    def _draw_resource(self) -> Resource:
+        """Return a resource. Most faults concern the first VM, so that they add up."""
+        resources = [*self.platform.resources.values()]
+        return resources[0] if self.chance.random() < 0.5 else self.chance.choice(resources)
+
+    def _wait(self, minutes: int) -> None:
+        self.manager.observe(self.state)
+        for _ in range(minutes):
+            self.platform.now += timedelta(minutes=1)
+            for node in self.platform.nodes.values():
+                if node.ready_until and node.ready_until <= self.platform.now:
+                    node.ready_since = None
+                    node.ready_until = None
+            self.manager.observe(self.state)
+            self.promises.observe_nodes()
+
+    # Events of the platform
+
+    def hide(self, resource: Resource) -> None:
+        """Respond with "not found", as a host does after a migration or during a fault."""
+        resource.is_hidden = True
+
+    def hide_all(self, resource: Resource) -> None:
+        for one in self.platform.resources.values():
+            self.hide(one)
+
+    def show_all(self, resource: Resource) -> None:
+        for one in self.platform.resources.values():
+            one.is_hidden = False
+
+    def stop_vm(self, resource: Resource) -> None:
+        """Cluster API keeps the last conditions of a Node for up to five minutes."""
+        node = resource.node
+        if node and node.is_ready and not node.ready_until:
+            node.ready_until = self.platform.now + timedelta(minutes=self.chance.choice([1, 1, 1, 5]))
+
+    def start_vm(self, resource: Resource) -> None:
+        node = resource.node
+        vms = (one for one in self.platform.resources.values() if one.node is node and one.is_instance)
+        if node and all(vm.exists for vm in vms):
+            node.ready_since = node.ready_since or self.platform.now
+            node.ready_until = None
+
+    def stop_and_hide(self, resource: Resource) -> None:
+        self.stop_vm(resource)
+        self.hide(resource)
+
+    def delete(self, resource: Resource) -> None:
+        resource.exists = False
+        if resource.is_instance:
+            self.stop_vm(resource)
+
+    def reuse_id(self, resource: Resource) -> None:
+        """Give the ID of a VM to someone else. With an unknown type, only an earlier miss can show that."""
+        if not resource.is_instance:
+            return
+        is_listed = resource.address in listed_in(self.state)
+        if resource.type != UNKNOWN_TYPE or (not resource.exists and is_listed):
+            resource.is_reused = True
+            resource.is_hidden = False
+        self.delete(resource)
+
+    def rename(self, resource: Resource) -> None:
+        """Restore a resource under another name. A VM may also get a new network interface."""
+        resource.is_hidden = False
+        resource.name = f"name-{self.platform.new_value()}"
+        if self.chance.random() < 0.7:
+            resource.mac = f"mac-{self.platform.new_value()}"
+
+    def wait_ten_minutes(self, resource: Resource) -> None:
+        self._wait(minutes=10)
+
+    # Changes of the settings
+
+    def rotate_key(self, resource: Resource) -> None:
+        """Use a new key of the same account. A witness may test it."""
+        self.settings = self.settings._replace(key=f"key {self.platform.new_value()}")
+        if self.chance.random() < 0.5 and self.wrong_values.isdisjoint(self.settings[:2]):
+            self.manager.accept(self.settings)
+
+    def select_other_account(self, resource: Resource) -> None:
+        """Change one setting. The cluster may have an object in that other account, which finds its resources."""
+        name = self.chance.choice(Settings._fields)
+        value = f"{name} {self.platform.new_value()}"
+        self.wrong_values.add(value)
+        self.settings = self.settings._replace(**{name: value})
+        if self.chance.random() < 0.3:
+            self.manager.accept(self.settings, group=START)
+
+    def correct_settings(self, resource: Resource) -> None:
+        self.settings = self.manager.witnessed
+
+
+EVENTS: list[Callable[[History, Resource], None]] = [
+    History.hide_all,
+    History.show_all,
+    History.stop_vm,
+    History.start_vm,
+    History.stop_and_hide,
+    History.delete,
+    History.reuse_id,
+    History.rename,
+    History.wait_ten_minutes,
+    History.rotate_key,
+    History.select_other_account,
+    History.correct_settings,
+]
+
+
+@pytest.mark.parametrize("seed", range(chaos_profile(16).max_examples))
+def test_random_jobs_leave_nothing_untracked(
+    seed: int, record_property: Callable[[str, object], None]
+) -> None:
+    chance = random.Random(seed)
+    for _ in range(HISTORIES_PER_SEQUENCE):
+        history = History(chance)
+        history.play()
+        for issue in history.promises.excused:
+            record_property("excused", issue.value)
