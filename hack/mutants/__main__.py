@@ -71,9 +71,10 @@ class Mutation:
         ]
         for trial, outcomes in run_trials(trials, self._switches, stage.workers):
             mutant = mutants[trial.mutant]
-            if failed := next((outcome.test for outcome in outcomes if not outcome.passed), None):
+            if failed := next((outcome for outcome in outcomes if not outcome.passed), None):
                 if session.config.option.verbose >= 0:
-                    print(f"Noticed: {mutant} ({failed})", flush=True)
+                    how = f"attempt {len(outcomes)}, {failed.error or 'failure'} in {failed.test}"
+                    print(f"Noticed: {mutant} ({how})", flush=True)
                 continue
             self.survivors += 1
             reached = len(related[trial.mutant])
@@ -140,7 +141,9 @@ def _parse_arguments() -> argparse.Namespace:
         "--only", type=re.compile, default="", help="a regex for the mutants, as they are printed"
     )
     parser.add_argument("--stage", choices=("tests", "search"), help="the default is both")
-    parser.add_argument("--attempts", type=int, help="the most sequences for one mutant; the default is all")
+    parser.add_argument(
+        "--attempts", type=int, default=200, help="the most sequences for one mutant (default: %(default)s)"
+    )
     parser.add_argument("--search", default="", help="selects the sequences, like pytest's -k")
     parser.add_argument("--workers", type=int, default=os.cpu_count(), help="the default is one per core")
     parser.add_argument("--verbose", action="store_true", help="also print the test that notices a mutant")

@@ -7,6 +7,7 @@ import json
 import multiprocessing
 import multiprocessing.connection
 import os
+import sys
 import tempfile
 import time
 from collections.abc import Iterable, Iterator, Sequence
@@ -35,6 +36,8 @@ class Outcome:
     seconds: float
     #: The mutants that change the value of a condition in this test. The test cannot notice any other.
     reached: list[int]
+    #: The type of the exception with which the test has failed, if it is known.
+    error: str = ""
 
 
 def run_trials(
@@ -83,7 +86,9 @@ def _run(trial: Trial, switches: Switches, log: IO[str]) -> None:
         start = time.monotonic()
         test.config.hook.pytest_runtest_protocol(item=test, nextitem=following)
         passed = test.session.testsfailed == failures
-        outcome = Outcome(test.nodeid, passed, time.monotonic() - start, switches.take_reached())
+        # pytest stores the exception of a failed test there, for a debugger.
+        error = "" if passed or not hasattr(sys, "last_value") else type(sys.last_value).__name__
+        outcome = Outcome(test.nodeid, passed, time.monotonic() - start, switches.take_reached(), error)
         print(json.dumps(asdict(outcome)), file=log, flush=True)
         if test.session.shouldfail:
             return
