@@ -37,7 +37,7 @@ def draw_module(chance: random.Random) -> Module:
             has_gateway = vm_type != UNKNOWN_TYPE and chance.random() < 0.3
             return Module("machine", vm_type, reads_vm=chance.random() < 0.5, has_gateway=has_gateway)
         case "pool":
-            return Module("pool", vm_type, has_data=chance.random() < 0.3)
+            return Module("pool", vm_type, has_data=chance.random() < 0.25, is_exempt=chance.random() < 0.25)
     return Module("cluster", vm_type)
 
 

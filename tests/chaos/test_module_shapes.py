@@ -21,7 +21,7 @@ from captf_controllers.runner.plan.second_plan import unexpected_changes
 from captf_controllers.runner.plan.summary import Change, Plan
 
 Kind = Literal["machine", "pool with Machines", "pool without Machines"]
-MODULES_PER_SEQUENCE = 25
+MODULES_PER_SEQUENCE = 75
 APPLIES_PER_MODULE = 10
 
 VM_BLOCKS = "hv_vm.node", "hv_vm.cloud_init", "hv_network_instance.node", "acme_box.node"

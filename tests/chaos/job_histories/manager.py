@@ -14,10 +14,12 @@ from tests.chaos.cloud import PROVIDER
 from tests.chaos.job_histories.jobs import Job, Operation
 from tests.chaos.job_histories.platform import START, Platform
 
+from captf_controllers.api.annotations import SKIP_REMEDIATION
 from captf_controllers.jobs.verification_report import VerificationReport
 from captf_controllers.json_paths import list_at
 from captf_controllers.ledger import stored_inputs
 from captf_controllers.ledger.missing import MissingRecord
+from captf_controllers.observe.exemptions import is_protected
 from captf_controllers.runner.plan.missing import History, MissingResource, Stage, encode_history, resource_id
 from captf_controllers.runner.plan.not_found_verification import (
     PodCredentials,
@@ -75,7 +77,6 @@ class Manager:
             "variables.region": settings.variable != self.witnessed.variable,
         }
         ready = tuple(name for name, node in nodes.items() if node.is_ready or self.missing.has_moved)
-        keeps_data = module.has_data and op != "destroy"  # A destroy follows the deletion of the Machines.
         request = VerificationRequest(
             _SALT,
             {},
@@ -83,7 +84,7 @@ class Manager:
             changed=tuple(name for name in changed if changed[name]),
             accepted=tuple(one for one in self.accepted if one.source == settings.environment),
             ready=ready,
-            exempt=tuple(name for name in nodes if keeps_data and name not in ready),
+            exempt=tuple(name for name in nodes if name not in ready and self._is_protected(name, op)),
             history=encode_history(self._history(state)),
             noted=None if op == "refresh" else tuple(self.noted(state)),
             must_find_any=op == "destroy" and module.kind == "cluster",
@@ -119,6 +120,13 @@ class Manager:
             returned = dict.fromkeys(missing.items, node.ready_since) if has_returned else {}
             missing = missing.with_returns(returned, self.checked)
             self.missing = missing.with_node(is_ready=node.is_ready, observed_since=START, now=now)
+
+    def _is_protected(self, member: str, op: Operation) -> bool:
+        """Imitate `requests._exempt_members`. A destroy follows the deletion of the Machines."""
+        module = self.platform.module
+        metadata = {"annotations": {SKIP_REMEDIATION: ""} if module.is_exempt else {}}
+        machine = {"metadata": metadata, "status": {"nodeRef": {"name": member}}}
+        return op != "destroy" and is_protected(machine, has_disks=module.has_data)
 
     def _returned_members(self) -> dict[str, datetime]:
         nodes = self.platform.nodes.values()

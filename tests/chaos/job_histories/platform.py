@@ -30,6 +30,7 @@ class Module:
         reads_vm: whether a machine's outputs follow its VM. Otherwise they are generated from its name.
         has_gateway: whether a machine has a second VM, which runs no Node.
         has_data: whether the disks of a pool's members are data disks.
+        is_exempt: whether a user has exempted a pool's Machines from remediation.
     """
 
     kind: Literal["cluster", "machine", "pool"]
@@ -37,6 +38,7 @@ class Module:
     reads_vm: bool = True
     has_gateway: bool = False
     has_data: bool = False
+    is_exempt: bool = False
 
 
 @dataclass

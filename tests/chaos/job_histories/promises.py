@@ -148,6 +148,7 @@ class Promises:
             assert response["name"] != stored["name"], f"{text}, although the Job has found it"
         if job.op == "apply" and resource.is_instance:
             assert not self.platform.module.has_data, f"{text}, although its member has data disks"
+            assert not self.platform.module.is_exempt, f"{text}, although a user has exempted its member"
 
     def _check_health(self, job: Job, resource: Resource, before: Object) -> None:
         """A check does not begin to report the instance of a Ready Node as gone."""
