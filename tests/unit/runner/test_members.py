@@ -42,6 +42,16 @@ def test_resource_belongs_to_the_one_member_that_it_names(item: Item, is_of_memb
     assert bool(members_of(plan(item), [OLD, NEW])) == is_of_member
 
 
+def test_blocks_stay_with_their_members_if_the_vm_of_a_removed_member_is_gone() -> None:
+    items = (
+        unchanged("hv_vm.node[0]"),
+        unchanged("acme_object.seed[0]"),
+        change("acme_object.seed[1]", "delete"),
+    )
+    member, _ = members_of(plan(*items), None)
+    assert [one.name for one in member.changes] == ["hv_vm.node[0]", "acme_object.seed[0]"]
+
+
 def test_single_vm_is_no_member_of_a_pool_without_machines() -> None:
     assert members_of(plan(change("hv_vm.gateway", "update")), None) == []
 

@@ -79,16 +79,23 @@ def _by_key(changes: list[Change], ids: Collection[str]) -> Mapping[str, list[Ch
     for change in changes:
         if key := INDEX.search(change.name):
             blocks[without_keys(change.name)].append((key[0], change))
-    keys = {name: frozenset(key for key, _ in block) for name, block in blocks.items()}
-    of_vms = {
-        keys[without_keys(one.name)] for one in changes if INDEX.search(one.name) and is_instance(one, ids)
+    keys = {name: _key_sets(block) for name, block in blocks.items()}
+    vm_blocks = {
+        without_keys(one.name) for one in changes if INDEX.search(one.name) and is_instance(one, ids)
     }
+    of_vms = {key_set for name in vm_blocks for key_set in keys[name]}
     groups = defaultdict(list)
     for name, block in blocks.items():
-        if keys[name] in of_vms:
+        if keys[name] & of_vms:
             for index, change in block:
                 groups[index].append(change)
     return groups
+
+
+def _key_sets(block: list[tuple[str, Change]]) -> set[frozenset[str]]:
+    """Return all keys of a block, and those that remain. A removed member's resource has no change if it is gone."""
+    remaining = frozenset(key for key, change in block if not change.is_removal)
+    return {frozenset(key for key, _ in block), remaining} - {frozenset()}
 
 
 def member_pattern(names: Collection[str]) -> re.Pattern[str]:
