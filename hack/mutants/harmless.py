@@ -8,7 +8,8 @@ from pathlib import Path
 
 from hack.mutants.conditions import Mutant
 
-#: By source file and function: the texts of its conditions, or "all".
+#: By source file and function: the texts of its conditions, or "all". If a function has the same text twice, the
+#: ending " is always True" or " is always False" selects one of them.
 Harmless = Mapping[str, Mapping[str, Sequence[str] | str]]
 
 
@@ -19,4 +20,5 @@ def read_harmless() -> Harmless:
 def is_harmless(mutant: Mutant, harmless: Harmless) -> bool:
     """Return whether the mutant is listed. A new or changed condition is not, unless its whole function is."""
     conditions = harmless.get(Path(mutant.path).name, {}).get(mutant.function, ())
-    return conditions == "all" or mutant.condition in conditions
+    texts = {mutant.condition, f"{mutant.condition} is always {mutant.replacement}"}
+    return conditions == "all" or not texts.isdisjoint(conditions)

@@ -118,11 +118,14 @@ def test_the_rules_name_existing_files():
         ("describe", "new", True),
         ("decide", "is_due", True),
         ("decide", "is", False),
+        ("decide", "is_late", True),
+        ("decide", "is_early", False),
         ("new", "is_due", False),
     ],
 )
 def test_mutant_is_harmless_only_if_it_or_its_function_is_listed(function, condition, expected):
-    harmless = {"rule.py": {"describe": "all", "decide": ["is_due"]}}
+    listed = ["is_due", "is_late is always False", "is_early is always True"]
+    harmless = {"rule.py": {"describe": "all", "decide": listed}}
 
     assert is_harmless(Mutant("src/rule.py", 1, function, condition, False), harmless) == expected
 
