@@ -97,6 +97,7 @@ class History:
         client: Any = self.machine
         has_disks = self.inputs_have_disks
         was_exempt = keys.SKIP_REMEDIATION in self.machine.annotations
+        was_requested = keys.REMEDIATE_MACHINE in self.machine.annotations
         stored = update_exemption(
             client, self.machine.read(), has_disks=has_disks, is_adopted=self.is_adopted
         )
@@ -107,6 +108,9 @@ class History:
         )
         annotations = self.machine.annotations
         assert self.users_annotations.items() <= annotations.items(), "a user's annotation is changed"
+        if keys.REMEDIATE_MACHINE in annotations and not was_requested:
+            is_reported = self.health in (reasons.INSTANCE_TERMINATED, *UNHEALTHY)
+            assert is_reported, f"CAPTF requests a replacement for {self.health}"
         if keys.SKIP_REMEDIATION in annotations and not was_exempt and self.machine.has_node_ref:
             # The limit would no longer count this failure, and could allow the replacement of other Machines.
             assert not self.machine.has_failed_check, "an exemption hides a failed check from the limit"

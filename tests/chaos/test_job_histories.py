@@ -25,7 +25,7 @@ from tests.chaos.job_histories.platform import (
 from tests.chaos.job_histories.promises import Promises
 from tests.chaos.profile import chaos_profile
 
-HISTORIES_PER_SEQUENCE = 300
+HISTORIES_PER_SEQUENCE = 400
 JOBS_BEFORE_DELETION = 4
 DESTROYS = 4
 

@@ -72,6 +72,8 @@ def draw_blocks(chance: random.Random, kind: Kind, *, reports_ids: bool) -> list
         others.append(Block("acme_box.head", "node", "single", ("user_data",)))
     if kind != "machine" and chance.random() < 0.15:
         return [Block("acme_cluster.nodes", "data", "single", ("user_data",)), chance.choice(others[:2])]
+    if chance.random() < 0.2:
+        return [vm, chance.choice([block for block in others if block.content == "seed"])]
     return [vm, *chance.sample(others, chance.randint(1, 2))]
 
 
