@@ -13,9 +13,15 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ObjectRef
 from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.test_false_reasons import lose_contact
-from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, restore_under_another_name, servers
+from tests.chaos.test_host_maintenance import (
+    REFRESH_SECONDS,
+    joined_machine,
+    rename,
+    restore_under_another_name,
+    servers,
+)
 from tests.chaos.test_overlapping_faults import move_while_off, power_off, power_on
-from tests.chaos.test_workflows import BACKOFF_SECONDS
+from tests.chaos.test_workflows import BACKOFF_SECONDS, check
 from tests.support.command_line import CommandLine
 
 from captf_controllers.api import ledger_keys
@@ -209,3 +215,24 @@ def test_return_of_a_members_node_ends_although_another_node_returns_during_the_
     fleet.run(JOB_SECONDS + 5)
     cloud.reused_ids.update(deleted)
     fleet.wait_until_pool_is_complete(within=2 * BACKOFF_SECONDS)
+
+
+@pytest.mark.parametrize("parts", [(), ("record",)], ids=["only a VM", "a resource of another provider"])
+def test_miss_in_another_account_does_not_make_a_renamed_vm_someone_elses(
+    fleet: Fleet, parts: tuple[str, ...]
+) -> None:
+    env = fleet.env
+    ref = joined_machine(fleet, fleet.shape.machine._replace(parts=parts))
+    own = servers(fleet, ref)
+    actions.replace_key(env, ref, actions.OTHER_ACCOUNT)
+    power_off(fleet, ref)
+    check(fleet, ref)
+    assert "after a change of credentials" in env.condition(*ref, "DriftJobSucceeded")["message"]
+    rename(fleet, ref)
+    actions.replace_key(env, ref, actions.HOME_ACCOUNT)
+    fleet.delete_machine(ref)
+    fleet.run(2 * BACKOFF_SECONDS)
+    assert servers(fleet, ref) == own
+    assert "under its stored name" in env.condition(*ref, "ApplyJobSucceeded")["message"]
+    env.cloud.new_names.clear()
+    fleet.wait_until_destroyed(ref, within=2 * BACKOFF_SECONDS)

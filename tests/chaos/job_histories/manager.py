@@ -102,7 +102,7 @@ class Manager:
             self.checked = now
         if self.platform.module.kind != "machine" or report.providers is None:
             return
-        if report.unaccepted and report.found == ():
+        if report.may_be_from_another_account:
             self.missing = self.missing.after_unaccepted_job(report.instance_flags, now)
         else:
             self.missing = self.missing.after_job(report.instance_flags, now, now)
