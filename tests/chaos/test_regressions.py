@@ -499,10 +499,10 @@ def test_changed_exports_end_the_backoff_of_a_pool(env: CheckedEnvironment) -> N
 
 
 @pytest.mark.parametrize("has_cluster", [True, False])
-def test_ready_node_protects_a_missed_and_renamed_vm_only_while_its_cluster_exists(
+def test_renamed_vm_that_a_wrong_key_has_missed_is_never_left_running(
     env: CheckedEnvironment, has_cluster: bool
 ) -> None:
-    """The documented limit: without its Cluster, a Machine's conditions are not updated and show nothing."""
+    """Without its Cluster, a Machine's conditions are not updated and show nothing, so the destroy waits."""
     starting_points.reset(env, starting_points.all_ready_with_parts)
     if not has_cluster:
         actions.delete_owner(env, CLUSTER_REF)
@@ -525,5 +525,7 @@ def test_ready_node_protects_a_missed_and_renamed_vm_only_while_its_cluster_exis
         actions.advance_time(env, MACHINE_REF, 661)
         env.settle(*MACHINE_REF)
         actions.finish_job(env, MACHINE_REF, "succeeded")
-    assert not env.cloud.tracked(MACHINE_REF)
-    assert bool(env.cloud.left_running) != has_cluster
+    assert not env.cloud.left_running
+    assert bool(env.cloud.tracked(MACHINE_REF)) != has_cluster
+    if not has_cluster:
+        assert "under its stored name" in env.condition(*MACHINE_REF, "ApplyJobSucceeded")["message"]
