@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from dataclasses import replace
 
 import pytest
@@ -9,9 +10,10 @@ from tests.support import state_secrets
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
-from tests.support.vm_states import vm_state, write_vm_state
+from tests.support.vm_states import VM, VOLUME, vm_state, write_vm_state
 
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
+from captf_controllers.runner.plan.summary import MISSING_OUTPUT
 
 
 @pytest.fixture
@@ -83,5 +85,38 @@ def test_states_show_the_shared_vm_of_machines_with_different_provider_ids(
     harness.restart()
     harness.env = replace(harness.env, same_instance=lambda _: [case.name, "twin"])
     case.delete()
+    case.settle()
+    assert (case.jobs("destroy") == []) == held
+
+
+def write_state(case: Case, name: str, mac: str, missing: str = "") -> None:
+    """Store a state in which the VM has this MAC address, or none, and which lists the address `missing`."""
+    state = json.loads(vm_state(case, case.harness.serial(case.kind, name) + 1))
+    vm = state["resources"][0]
+    if mac:
+        vm["type"] = "proxmox_virtual_environment_vm"
+        vm["instances"][0]["attributes"]["network_device"] = [{"mac_address": mac}]
+    if missing:
+        address = missing.replace("hcloud_server", vm["type"])
+        state["outputs"][MISSING_OUTPUT] = {"value": {"addresses": [address], "remaining": 1}}
+    payload = state_secrets.payload(json.dumps(state).encode())
+    case.harness.write_state(case.kind, name, cluster=case.cluster, payload=payload)
+
+
+@pytest.mark.parametrize(
+    ("missing", "own_mac", "other_mac", "held"),
+    [
+        pytest.param(VOLUME, "", "", True, id="only a volume is missing"),
+        pytest.param(VM, "", "", False, id="the ID may be reused"),
+        pytest.param(VM, "02:00:00:00:00:01", "02:00:00:00:00:02", False, id="the ID is reused"),
+        pytest.param(VM, "02:00:00:00:00:01", "02:00:00:00:00:01", True, id="the VM is back"),
+    ],
+)
+def test_missing_resource_ends_the_hold_only_if_the_id_may_be_reused(
+    case: Case, missing: str, own_mac: str, other_mac: str, held: bool
+) -> None:
+    write_state(case, "twin", other_mac)
+    case.harness.settle(case.kind, "twin")
+    write_state(case, case.name, own_mac, missing)
     case.settle()
     assert (case.jobs("destroy") == []) == held
