@@ -60,6 +60,8 @@ class Previous:
     identity_denied: bool = False
     #: A reconcile has tried to read the state.
     state_checked: bool = False
+    #: The state was lost, unreadable or incomplete.
+    state_held: bool = False
     #: The results of the last destroy Job, which outlive the Job and its pod.
     destroy_succeeded: bool = False
     failed_destroy: FailedJob | None = None
@@ -93,6 +95,7 @@ def read_previous(owner: Owner, status: WorkspaceStatus) -> Previous:
         else None,
         identity_denied=stored.get(types.IDENTITY_ALLOWED, _ABSENT).reason in REFUSALS,
         state_checked=types.STATE_READABLE in stored,
+        state_held=stored.get(types.STATE_READABLE, _ABSENT).status == types.FALSE,
         destroy_succeeded=(result.status, result.reason) == (types.TRUE, reasons.DESTROY_SUCCEEDED),
         failed_destroy=_failed_destroy(owner, status, result),
         drift=stored[types.DRIFT_DETECTED].finding if types.DRIFT_DETECTED in true_since else None,

@@ -10,12 +10,14 @@ the finalizer because it also drops the owner references, or the annotation that
 
 from __future__ import annotations
 
-from captf_controllers.api.conditions import FALSE, STATE_READABLE
 from captf_controllers.api.finalizers import finalizer_of
-from captf_controllers.json_paths import list_at
+from captf_controllers.api.owner import Owner
+from captf_controllers.api.workspace import WorkspaceStatus
 from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH, WITHOUT_COPY
+from captf_controllers.observe.previous import read_previous
 from captf_controllers.webhooks.policy import forbidden
 from captf_runtime.objects import Object, annotations_of, has_finalizer, is_deleting, owner_references
+from captf_runtime.resources import status_of
 from captf_runtime.webhook import Violation
 
 
@@ -40,9 +42,8 @@ def check_replacement(kind: str, new: Object, old: Object | None) -> list[Violat
 
 def _only_records(obj: Object) -> list[str]:
     """Return the object's annotations that the manager could not write again. Two of them need a readable state."""
-    conditions = list_at(obj, "status", "conditions")
-    is_held = any(one["type"] == STATE_READABLE and one["status"] == FALSE for one in conditions)
-    keys = (*WITHOUT_COPY, START_FRESH, ACCEPT_STATE) if is_held else WITHOUT_COPY
+    previous = read_previous(Owner.of(obj), status_of(obj, WorkspaceStatus))
+    keys = (*WITHOUT_COPY, START_FRESH, ACCEPT_STATE) if previous.state_held else WITHOUT_COPY
     return [key for key in keys if key in annotations_of(obj)]
 
 
