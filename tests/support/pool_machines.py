@@ -8,9 +8,11 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import Any
 
+from tests.support.cluster_backup import RestoreOptions, Tool, lose_namespace, restore_backup, take_backup
 from tests.support.environment import HEALTHY, TEAM, Harness
 
 from captf_controllers.api import labels, names
+from captf_controllers.api.annotations import PAUSED
 from captf_controllers.api.kinds import GROUP, MACHINE, MACHINE_POOL, TERRAFORM_MACHINE_POOL_MACHINE
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import SECRET, Kind, Object, format_time, is_deleting, labels_of, name_of, uid_of
@@ -67,6 +69,16 @@ class MemberPool:
                 self.set_conditions(name, NodeReady="True/NodeReady")
         self.settle()
 
+    def restore_and_unpause(self) -> None:
+        """Create all objects of a paused pool again without their status and Jobs, as a move or a restore does."""
+        backup = take_backup(self.harness)
+        lose_namespace(self.harness)
+        restore_backup(self.harness, backup, RestoreOptions(Tool.VELERO))
+        self.harness.restart()
+        for name in self.machines():
+            self.client.patch(MACHINE, name, {"metadata": {"ownerReferences": [self._owner()]}}, TEAM)
+        self.harness.patch(POOL, NAME, {"metadata": {"annotations": {PAUSED: None}}})
+
     # Observations
 
     def members(self) -> dict[str, Object]:
@@ -115,10 +127,14 @@ class MemberPool:
 
     # Cluster API
 
+    def _owner(self) -> Object:
+        """Return the owner reference of a Machine to the MachinePool."""
+        pool = self.harness.reader.get(MACHINE_POOL, NAME, TEAM)
+        return {"apiVersion": pool["apiVersion"], "kind": pool["kind"], "name": NAME, "uid": uid_of(pool)}
+
     def create_machines(self) -> None:
         """Create a Machine for each member that has the labels of the MachinePool and no Machine."""
-        pool = self.harness.reader.get(MACHINE_POOL, NAME, TEAM)
-        owner = {"apiVersion": pool["apiVersion"], "kind": pool["kind"], "name": NAME, "uid": uid_of(pool)}
+        owner = self._owner()
         selector = {labels.POOL_NAME: NAME, labels.CLUSTER_NAME: "prod"}
         existing = self.machines()
         for name, member in self.members().items():

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from tests.support.cluster_backup import RestoreOptions, Tool, lose_namespace, restore_backup, take_backup
 from tests.support.environment import IDENTITY, OPERATOR, TEAM, Harness
 from tests.support.pool_cloud import WRONG_KEY, CloudPool
 from tests.support.pool_machines import NAME, POOL
 
-from captf_controllers.api.kinds import MACHINE, MACHINE_POOL
-from captf_runtime.objects import SECRET, uid_of
+from captf_controllers.api.kinds import MACHINE
+from captf_runtime.objects import SECRET
 
 
 @pytest.fixture
@@ -83,7 +82,6 @@ def test_member_that_dies_during_its_drain_is_removed_after_a_change_of_the_vari
 
 @pytest.mark.parametrize("ticks", [1, 3], ids=["after the failed apply", "during the backoff"])
 def test_failing_member_survives_the_loss_of_uids_and_status(pool: CloudPool, ticks: int) -> None:
-    """A move and a restore both create the objects again without their status and Jobs."""
     harness, before = pool.harness, set(pool.servers)
     pool.change(replicas=4)
     harness.reconcile(POOL, NAME)
@@ -91,15 +89,7 @@ def test_failing_member_survives_the_loss_of_uids_and_status(pool: CloudPool, ti
     pool.run(ticks)
     harness.patch(POOL, NAME, {"metadata": {"annotations": {"cluster.x-k8s.io/paused": ""}}})
     harness.settle(POOL, NAME)
-    backup = take_backup(harness)
-    lose_namespace(harness)
-    restore_backup(harness, backup, RestoreOptions(Tool.VELERO))
-    harness.restart()
-    owner = pool.client.get(MACHINE_POOL, NAME, TEAM)
-    reference = {"apiVersion": owner["apiVersion"], "kind": "MachinePool", "name": NAME, "uid": uid_of(owner)}
-    for name in pool.machines():
-        pool.client.patch(MACHINE, name, {"metadata": {"ownerReferences": [reference]}}, TEAM)
-    harness.patch(POOL, NAME, {"metadata": {"annotations": {"cluster.x-k8s.io/paused": None}}})
+    pool.restore_and_unpause()
     pool.run(8)
     assert (len(pool.published()), set(pool.failing()), pool.destroyed) == (3, pool.broken, [])
     assert harness.events.of("RemediationRequested") == []

@@ -3,32 +3,35 @@
 from __future__ import annotations
 
 import pytest
-from tests.support.cluster_backup import RestoreOptions, Tool, lose_namespace, restore_backup, take_backup
 from tests.support.environment import TEAM, Harness
 from tests.support.pool_cloud import CloudPool
 from tests.support.pool_machines import NAME, POOL
 
 from captf_controllers.api.annotations import CONFIRM_NO_RESOURCES, PAUSED
 from captf_controllers.api.kinds import (
-    MACHINE,
-    MACHINE_POOL,
     TERRAFORM_MACHINE_POOL,
     TERRAFORM_MACHINE_POOL_MACHINE,
 )
 from captf_controllers.api.storage_keys import UNANSWERED_JOB
 from captf_controllers.runner.report.unanswered import NO_RESPONSE
-from captf_runtime.objects import annotations_of, is_deleting, uid_of
+from captf_runtime.objects import annotations_of, is_deleting
 
 
-@pytest.fixture
-def pool(harness: Harness) -> CloudPool:
-    """A pool with a running member, and with one whose creation has timed out. The cloud has recovered since."""
+def scale_out_without_response(harness: Harness) -> CloudPool:
+    """Return a pool with a running member, whose next apply gets no response to the creation of a second one."""
     pool = CloudPool(harness)
     pool.start(1, "ab")
     pool.run_until_ready()
     pool.full_zones = {"b"}
     pool.creation_error = NO_RESPONSE.removeprefix(": ")
     pool.change(replicas=2)
+    return pool
+
+
+@pytest.fixture
+def pool(harness: Harness) -> CloudPool:
+    """A pool with a running member, and with one whose creation has timed out. The cloud has recovered since."""
+    pool = scale_out_without_response(harness)
     pool.run(3)
     pool.full_zones = set()
     return pool
@@ -57,12 +60,7 @@ def test_member_is_neither_retried_nor_replaced_until_the_confirmation(pool: Clo
 
 
 def test_hold_survives_a_move_that_has_waited_for_the_apply(harness: Harness) -> None:
-    pool = CloudPool(harness)
-    pool.start(1, "ab")
-    pool.run_until_ready()
-    pool.full_zones = {"b"}
-    pool.creation_error = NO_RESPONSE.removeprefix(": ")
-    pool.change(replicas=2)
+    pool = scale_out_without_response(harness)
     harness.settle(POOL, NAME)
     (held,) = pool.members().keys() - pool.servers.keys()
     assert harness.get(POOL, NAME)["status"]["activeJob"]["operation"] == "apply"
@@ -70,15 +68,7 @@ def test_hold_survives_a_move_that_has_waited_for_the_apply(harness: Harness) ->
     pool.run(2)
     pool.full_zones = set()
 
-    backup = take_backup(harness)
-    lose_namespace(harness)
-    restore_backup(harness, backup, RestoreOptions(Tool.VELERO))
-    harness.restart()
-    owner = pool.client.get(MACHINE_POOL, NAME, TEAM)
-    reference = {"apiVersion": owner["apiVersion"], "kind": "MachinePool", "name": NAME, "uid": uid_of(owner)}
-    for name in pool.machines():
-        pool.client.patch(MACHINE, name, {"metadata": {"ownerReferences": [reference]}}, TEAM)
-    harness.patch(POOL, NAME, {"metadata": {"annotations": {PAUSED: None}}})
+    pool.restore_and_unpause()
     pool.run(8, seconds=600)
     assert held not in pool.servers
 
