@@ -1,0 +1,143 @@
+"""Two safety rules of a pool still hold when both apply at the same time.
+
+The checks in `invariants.py` and `rollout_rules.py` run after every reconcile of a `Fleet`. That simulation has no
+member whose creation got no response, so those tests use a `CloudPool`.
+"""
+
+from __future__ import annotations
+
+import pytest
+from tests.chaos import actions
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import POOL_REF, ObjectRef
+from tests.chaos.fleet import JOB_SECONDS, PLAIN_VMS, WITH_DATA, Fleet
+from tests.chaos.rollout_rules import created_sizes
+from tests.chaos.test_overlapping_faults import delete_digest, power_off, power_on
+from tests.chaos.test_rollouts import rolling_pool
+from tests.chaos.test_workflows import BACKOFF_SECONDS, check
+from tests.integration.reconcile.test_pool_edits import DATA_DISKS, NEW_OS, SILENT, start
+from tests.integration.reconcile.test_pool_unanswered import confirm
+from tests.support.environment import Harness
+from tests.support.pool_cloud import NO_CAPACITY, CloudPool
+from tests.support.pool_machines import NAME
+
+from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
+from captf_controllers.runner.report.unanswered import NO_RESPONSE
+from captf_runtime.client.errors import Invalid
+
+NEW_SIZE = 2
+
+
+def finish_rollout(fleet: Fleet) -> None:
+    fleet.wait_for(
+        "the edit has reached all members",
+        lambda: created_sizes(fleet.env, POOL_REF) == {NEW_SIZE},
+        within=2 * BACKOFF_SECONDS,
+    )
+    fleet.wait_until_pool_is_complete()
+
+
+def miss_silent_member(fleet: Fleet, ref: ObjectRef) -> None:
+    """Stop a member's server, and let the checks of the next ten minutes miss it."""
+    power_off(fleet, ref)
+    actions.respond_not_found(fleet.env, ref, 600, "server")
+    check(fleet, ref)
+
+
+def test_rollout_erases_no_member_with_data_disks_that_is_not_found(module_env: CheckedEnvironment) -> None:
+    fleet = rolling_pool(module_env, WITH_DATA)
+    members, resources = fleet.members, module_env.cloud.tracked(POOL_REF)
+    miss_silent_member(fleet, members[0])
+    actions.change_size(module_env, POOL_REF, NEW_SIZE)
+    fleet.run(500)
+    assert (fleet.members, module_env.cloud.tracked(POOL_REF)) == (members, resources)
+    power_on(fleet, members[0])
+    finish_rollout(fleet)
+
+
+def test_dead_member_is_replaced_during_a_rollout(module_env: CheckedEnvironment) -> None:
+    fleet = rolling_pool(module_env, PLAIN_VMS)
+    dead = fleet.members[0]
+    actions.change_size(module_env, POOL_REF, NEW_SIZE)
+    fleet.run(JOB_SECONDS + 5)
+    actions.delete_by_hand(module_env, dead, "server")
+    finish_rollout(fleet)
+
+
+def test_dropped_digest_stops_a_rollout_before_it_removes_a_member(module_env: CheckedEnvironment) -> None:
+    fleet = rolling_pool(module_env, WITH_DATA)
+    members = fleet.members
+    actions.change_size(module_env, POOL_REF, NEW_SIZE)
+    fleet.run(5)
+    delete_digest(fleet, POOL_REF)
+    fleet.run(400)
+    assert {*members} <= {*fleet.members}
+    fleet.without_digest.clear()
+    finish_rollout(fleet)
+
+
+def test_manifest_is_not_replaced_between_two_checks_of_a_missed_member(
+    module_env: CheckedEnvironment,
+) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
+    miss_silent_member(fleet, fleet.members[0])
+    pool = module_env.get(*POOL_REF)
+    metadata = {key: pool["metadata"][key] for key in ("name", "namespace", "labels", "resourceVersion")}
+    spec = {key: value for key, value in pool["spec"].items() if key != "providerIDList"}
+    with pytest.raises(Invalid, match="no other copy"):
+        module_env.client.update(TERRAFORM_MACHINE_POOL, pool | {"metadata": metadata, "spec": spec})
+
+
+def roll_out_without_response(pool: CloudPool) -> str:
+    """Start a rollout, and return its extra member, whose creation gets no response."""
+    pool.full_zones = {"a"}
+    pool.creation_error = NO_RESPONSE.removeprefix(": ")
+    pool.edit(**NEW_OS)
+    pool.run(6)
+    pool.full_zones = set()
+    pool.creation_error = NO_CAPACITY
+    (held,) = pool.failing()
+    return held
+
+
+def test_creation_without_a_response_stops_a_rollout_that_has_a_silent_member(harness: Harness) -> None:
+    pool = start(harness, **DATA_DISKS)
+    old = set(pool.servers)
+    held = roll_out_without_response(pool)
+    pool.set_conditions(min(old), NodeReady=SILENT)
+    pool.run(6, seconds=600)
+    assert (pool.servers.keys(), pool.terminating()) == (old, [])
+
+    confirm(pool, held, pool.condition()[1])
+    pool.run(20, seconds=61)
+    assert {*pool.destroyed} == old
+
+
+def test_undone_edit_keeps_the_hold_of_the_extra_member(harness: Harness) -> None:
+    pool = start(harness, **DATA_DISKS)
+    old = set(pool.servers)
+    held = roll_out_without_response(pool)
+    pool.edit(variables={"os": None})
+    pool.run(8, seconds=61)
+    confirm(pool, held, pool.condition()[1])
+    pool.run_until_ready()
+    assert (pool.servers.keys(), pool.destroyed) == (old, [])
+
+
+def test_runner_of_another_release_counts_as_no_failure_of_a_member(harness: Harness) -> None:
+    pool = CloudPool(harness)
+    pool.start(1, "ab")
+    pool.run_until_ready(seconds=1)
+    pool.change(replicas=2)
+    pool.settle()
+    pool.create_machines()
+    members = pool.members().keys()
+    for _ in range(4):
+        harness.advance(1)
+        job = harness.running_job(NAME)
+        harness.finish_job(job, "failed", steps=("flags",), tail="unknown flag --manager-version")
+        pool.settle()
+        assert (pool.members().keys(), pool.failing(), pool.terminating()) == (members, [], [])
+        harness.advance(BACKOFF_SECONDS)
+        pool.settle()
+    assert pool.condition("ApplyJobSucceeded")[0] == "False/RunnerMismatch"
