@@ -14,6 +14,7 @@ import pytest
 from tests.chaos.job_histories.jobs import Job, Operation
 from tests.chaos.job_histories.manager import Manager, Settings, listed_in
 from tests.chaos.job_histories.platform import (
+    DISK,
     START,
     UNKNOWN_TYPE,
     VM_TYPES,
@@ -44,9 +45,9 @@ def draw_module(chance: random.Random) -> Module:
 class History:
     """The Jobs of one object, from its first state to its deletion."""
 
-    def __init__(self, chance: random.Random) -> None:
+    def __init__(self, chance: random.Random, module: Module | None = None) -> None:
         self.chance = chance
-        self.platform = Platform(draw_module(chance))
+        self.platform = Platform(module or draw_module(chance))
         self.manager = Manager(self.platform)
         self.promises = Promises(self.platform)
         self.state = self.platform.first_state()
@@ -71,14 +72,14 @@ class History:
                 print(" ", event.__name__, resource.address)
                 event(self, resource)
                 self._wait(minutes=1)
-            job = self._run(op, is_module_broken=is_module_broken and op == "destroy")
+            job = self.run(op, is_module_broken=is_module_broken and op == "destroy")
             if job.succeeded and (op == "destroy" or (op == "apply" and not job.is_in_account)):
                 return
             if not attributes_in(self.state):
                 return
             self._wait(minutes=1)
 
-    def _run(self, op: Operation, *, is_module_broken: bool) -> Job:
+    def run(self, op: Operation, *, is_module_broken: bool = False) -> Job:
         # A check runs with the applied variables.
         settings = self.settings
         if op == "refresh":
@@ -229,3 +230,37 @@ def test_random_jobs_leave_nothing_untracked(
         history.play()
         for issue in history.promises.excused:
             record_property("excused", issue.value)
+
+
+def machine_history() -> History:
+    return History(random.Random(0), Module("machine", "hv_vm"))
+
+
+def miss_everything_with_new_key(history: History) -> Resource:
+    """Delete a machine's resources, and check them with a key that a witness accepts afterwards. Return the disk."""
+    for resource in history.platform.resources.values():
+        history.delete(resource)
+    history.wait_ten_minutes(resource)
+    history.settings = Settings(key="second key")
+    assert not history.run("refresh").succeeded
+    history.manager.accept(history.settings)
+    return history.platform.resources[DISK]
+
+
+def test_reused_id_of_a_disk_stops_jobs_after_a_miss_with_an_unaccepted_key() -> None:
+    history = machine_history()
+    disk = miss_everything_with_new_key(history)
+    disk.is_reused = True
+    for _ in range(DESTROYS):
+        assert not history.run("destroy").acted_on
+    disk.is_reused = False
+    assert [history.run("destroy").succeeded for _ in range(2)] == [False, True]
+
+
+def test_successful_check_ends_the_doubt_after_a_miss_with_an_unaccepted_key() -> None:
+    history = machine_history()
+    disk = miss_everything_with_new_key(history)
+    disk.exists = True
+    assert history.run("refresh").succeeded
+    history.rename(disk)
+    assert disk in history.run("destroy").acted_on

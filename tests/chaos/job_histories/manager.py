@@ -105,7 +105,7 @@ class Manager:
         if report.may_be_from_another_account:
             self.missing = self.missing.after_unaccepted_job(report.instance_flags, now)
         else:
-            self.missing = self.missing.after_job(report.instance_flags, now, now)
+            self.missing = self.missing.after_job(report.instance_flags, now, now, has_stopped=report.blocked)
 
     def observe(self, state: Object) -> None:
         """Imitate `missing_tracking.record_missing_of_state`, which every reconcile calls."""
