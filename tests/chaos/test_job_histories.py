@@ -28,7 +28,7 @@ from tests.chaos.profile import chaos_profile
 
 HISTORIES_PER_SEQUENCE = 400
 JOBS_BEFORE_DELETION = 4
-DESTROYS = 4
+DESTROYS = 5
 
 
 def draw_module(chance: random.Random) -> Module:

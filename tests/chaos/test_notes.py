@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from tests.chaos import actions, backup_file, moves
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import CLUSTER_REF, ObjectRef, noted_ids
+from tests.chaos.cloud import CLUSTER_REF, ObjectRef, address_of, noted_ids
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, SECOND_LOOK_SECONDS, WITH_MACS, Fleet
 from tests.chaos.invariants import assert_no_secret
 from tests.chaos.test_host_maintenance import REFRESH_SECONDS, servers
@@ -22,7 +22,7 @@ from tests.support.ipam import Allocator
 
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM
-from captf_controllers.state.not_found_notes import delete_expired_notes
+from captf_controllers.state.not_found_notes import delete_expired_notes, read_note
 from captf_runtime.objects import NAMESPACE, SECRET, Object, labels_of, name_of
 
 
@@ -82,6 +82,24 @@ def test_note_is_deleted_if_the_job_has_not_dropped_the_vm(fleet: Fleet, outcome
     fleet.run(JOB_SECONDS + 5)
     assert notes(fleet) == []
     assert bool(env.cloud.tracked(ref)) == (outcome == "fails")
+
+
+@pytest.mark.parametrize("is_read_by_retry", [False, True])
+def test_note_names_a_resource_that_the_destroy_deletes_without_having_read_it(
+    fleet: Fleet, is_read_by_retry: bool
+) -> None:
+    cloud, ref = fleet.env.cloud, fleet.machines[0]
+    cloud.failing_lookups.add(ref)
+    cloud.behind_lookups.add(address_of("disk"))
+    fleet.delete_machine(ref)
+    fleet.run(JOB_SECONDS + 5)
+    assert "the refresh failed first" in fleet.env.condition(*ref, "ApplyJobSucceeded")["message"]
+    assert len(cloud.tracked(ref)) == 2
+    if is_read_by_retry:
+        cloud.behind_lookups.clear()
+    fleet.wait_until_destroyed(ref, within=JOB_SECONDS + SECOND_LOOK_SECONDS)
+    noted = [one.address for note in map(read_note, notes(fleet)) if note for one in note.resources]
+    assert noted == ([] if is_read_by_retry else [address_of("disk")])
 
 
 @pytest.mark.parametrize("event", ["nothing", "move", "restore"])

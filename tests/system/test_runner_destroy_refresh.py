@@ -90,6 +90,21 @@ def test_destroy_that_cannot_refresh_a_vm_waits_for_a_confirmation(machine: Mach
     assert machine.hypervisor.vms() == {}
 
 
+def test_destroy_needs_a_note_for_a_resource_that_it_cannot_refresh(machine: Machine) -> None:
+    record = "module.role.hv_device.record"
+    machine.hypervisor.edit(100, ips=[])
+    assert (
+        machine.job("destroy", noted=[]).error["tail"].startswith(f"cannot find {record} because the refresh")
+    )
+    outputs = json.loads(machine.state_file.read_text())["outputs"]
+    assert outputs["captf_missing"]["value"]["unread"] == [record]
+    assert 100 in machine.hypervisor.vms()
+
+    destroy = machine.job("destroy", noted=[resource_id(record)])
+    assert (destroy.exit, destroy.result["verification"]["unread"]) == (0, True)
+    assert machine.hypervisor.vms() == {}
+
+
 @pytest.mark.long
 def test_rejected_plan_forgets_no_vm_of_a_ready_node(machine: Machine) -> None:
     machine.hypervisor.inject("node", "hidden")

@@ -19,6 +19,7 @@ class Missing(msgspec.Struct, frozen=True, rename="camel"):
         addresses: their addresses. The state still has them, unless another resource got the same ID.
         remaining: `State.managed_resources` without them.
         removed: those of them that the state no longer has.
+        unread: the other resources that the failed refresh of a destroy did not reach. The next one notes them.
         checked: the `VerificationRequest.check_time` of that check, if it had one.
     """
 
@@ -26,6 +27,12 @@ class Missing(msgspec.Struct, frozen=True, rename="camel"):
     remaining: int
     removed: frozenset[str] = frozenset()
     checked: Annotated[datetime, msgspec.Meta(tz=True)] | None = None
+    unread: frozenset[str] = frozenset()
+
+    @property
+    def to_note(self) -> frozenset[str]:
+        """The addresses that the note of an apply or a destroy must name."""
+        return self.addresses | self.unread
 
 
 def missing_in(state: State | None) -> Missing:

@@ -1,8 +1,10 @@
 """Stores notes of the resources that a Job may remove from a state without having found them.
 
 Such a resource may still exist, for example on another host. An apply or a destroy drops only what an earlier Job has
-missed too, so the note can be written before the Job starts. It is a Secret with addresses, names and IDs, and has no
-other part of the state. Nothing is ever destroyed from it, because an ID may belong to someone else by then.
+missed too, or has failed to read, so the note can be written before the Job starts.
+
+A note is a Secret with addresses, names and IDs, and has no other part of the state. Nothing is ever destroyed from
+it, because an ID may belong to someone else by then.
 """
 
 from __future__ import annotations
@@ -72,7 +74,7 @@ def resources_to_note(client: Verbs, owner: Owner, missing: Missing, missed: Col
         StateUnreadable: the state has become unreadable.
     """
     resources = _stored_resources(client, owner)
-    if missing.addresses - missing.removed - resources.keys():
+    if missing.to_note - missing.removed - resources.keys():
         # A plan has another address for a deposed object, or after a `moved` block. It may mean any resource.
         return resources
     return {address: one for address, one in resources.items() if resource_id(address) in missed}

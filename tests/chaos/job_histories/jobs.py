@@ -98,10 +98,11 @@ class Job:
         planned = verification.without_refresh(planned, read)
         if verification.next_step(planned) in (Step.PROCEED, Step.REMOVE_RENAMED):
             planned = verification.with_reused_ids(planned, partial)
+        planned = planned.with_unread(read.union(partial.missing))
         step = self._verify(planned)
         if step == Step.REMOVE_RENAMED:
             return self._plan_destroy()
-        if step == Step.REQUIRE_REFRESH or planned.found_vms.difference(read, partial.missing):
+        if step == Step.REQUIRE_REFRESH or planned.found_vms & planned.unread:
             raise JobStoppedError("it needs a refresh")
         return planned, attributes_in(self.state)
 

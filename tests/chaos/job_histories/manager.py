@@ -67,7 +67,8 @@ class Manager:
 
     def noted(self, state: Object) -> set[str]:
         """Return the `resource_id` of each resource in the note of an apply or a destroy."""
-        return {*map(resource_id, listed_in(state)), *self.missing.items}
+        unread = map(str, list_at(state, "outputs", MISSING_OUTPUT, "value", "unread"))
+        return {*map(resource_id, (*listed_in(state), *unread)), *self.missing.items}
 
     def verification(self, op: Operation, settings: Settings, state: Object) -> Verification:
         """Imitate `requests._for_every_job`, and return what the pod reads from that request."""

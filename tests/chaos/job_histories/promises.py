@@ -135,7 +135,10 @@ class Promises:
         runs_node = resource.is_instance and _is_ready(resource)
         if resource.address not in job.responses and resource in job.acted_on and job.is_in_account:
             assert not (runs_node and misses and (misses.by_check or misses.with_ready_node)), text
-            self.excused.add(KnownIssue.NOT_FOUND_AFTER_PLAN)
+            assert resource_id(resource.address) in noted, f"{text} without a note, and was not read"
+            assert job.report.get("unread") or resource.address in job.report["resources"], (
+                f"{text}, and the manager deletes its note"
+            )
             return
         assert job.op != "refresh", f"{text} by a check"
         assert misses is not None, f"{text}, although no earlier Job has missed it"

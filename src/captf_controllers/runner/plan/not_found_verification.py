@@ -52,6 +52,7 @@ _MOVED = (
 _FIRST_MISS = (
     "for the first time. CAPTF retries, and treats a resource as deleted only if a second Job misses it"
 )
+_UNREAD = "because the refresh failed first. CAPTF writes a note with their IDs, and then retries"
 _NEEDS_CHECK = "for the first time. CAPTF checks whether a running Node is affected, and then retries"
 _EXEMPT = (
     "of a member that is not replaced automatically. Start its VM or move it back. If it was deleted, delete the "
@@ -110,8 +111,8 @@ class Stop(NamedTuple):
 
     @property
     def is_first_miss(self) -> bool:
-        """Whether the Job may drop the resources once the state lists them as missing."""
-        return self.detail == _FIRST_MISS
+        """Whether the Job may drop the resources once the state lists them as missing or unread."""
+        return self.detail in (_FIRST_MISS, _UNREAD)
 
     @property
     def message(self) -> str:
@@ -284,7 +285,19 @@ class Verification:
             return Step.REQUIRE_REFRESH
         # Waiting for the Node after the miss of another resource would never end: only this destroy stops the Node.
         unseen = sorted(planned.instances_by_state.intersection(planned.newly_missing))
-        return _while_ready(unseen, self.ready) or self._stop_for_unconfirmed_miss(planned)
+        stop = _while_ready(unseen, self.ready) or self._stop_for_unconfirmed_miss(planned)
+        return stop or self._stop_for_unread_resource(planned)
+
+    def _stop_for_unread_resource(self, planned: RefreshResult) -> Stop | None:
+        """Stop until a note names each resource that the destroy would delete without having read it.
+
+        A provider reports the deletion of a resource that it does not find as a success. A note is not enough for an
+        unread VM, for which the destroy fails.
+        """
+        if self.noted is None or not planned.unread.isdisjoint(planned.found_vms):
+            return None
+        unnoted = sorted(one for one in planned.unread if resource_id(one) not in self.noted)
+        return Stop(unnoted, _UNREAD) if unnoted else None
 
     def _may_skip_refresh(self, planned: RefreshResult) -> bool:
         if not self.changed:
@@ -362,7 +375,7 @@ class Verification:
         missed = [address for address, one in refreshed.missing.items() if one.counts_as_miss]
         report["resources"] = missed
         if refreshed.was_skipped:
-            return report
+            return report | {"unread": True} if refreshed.unread else report
         instances = refreshed.missing_instances if refreshed.missing else set()
         if first := sorted(missed, key=lambda address: address not in instances)[:MAX_MISSING]:
             report["losses"] = {resource_id(address): address in instances for address in first}
