@@ -102,6 +102,18 @@ def test_note_names_a_resource_that_the_destroy_deletes_without_having_read_it(
     assert noted == ([] if is_read_by_retry else [address_of("disk")])
 
 
+def test_moved_vm_that_only_a_failed_refresh_has_missed_is_not_left_running(fleet: Fleet) -> None:
+    cloud, ref = fleet.env.cloud, fleet.machines[0]
+    cloud.failing_lookups.add(ref)
+    cloud.migrated.update(servers(fleet, ref))
+    fleet.delete_machine(ref)
+    fleet.run(JOB_SECONDS + 660)
+    power_off(fleet, ref)
+    fleet.run(1300)
+    assert len(cloud.tracked(ref)) == 2
+    assert "moved to another host" in fleet.env.condition(*ref, "ApplyJobSucceeded")["message"]
+
+
 @pytest.mark.parametrize("event", ["nothing", "move", "restore"])
 def test_note_lasts_30_days_from_its_job(fleet: Fleet, event: str) -> None:
     env = fleet.env

@@ -101,9 +101,12 @@ class Manager:
             self.accept(settings)
         if job.succeeded and job.op == "refresh":
             self.checked = now
-        if self.platform.module.kind != "machine" or report.providers is None:
+        if self.platform.module.kind != "machine":
             return
-        if report.may_be_from_another_account:
+        if report.providers is None:
+            if report.instance_flags:
+                self.missing = self.missing.after_failed_refresh(report.instance_flags, now, now)
+        elif report.may_be_from_another_account:
             self.missing = self.missing.after_unaccepted_job(report.instance_flags, now)
         else:
             self.missing = self.missing.after_job(report.instance_flags, now, now, has_stopped=report.blocked)

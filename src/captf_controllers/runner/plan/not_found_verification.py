@@ -371,6 +371,10 @@ class Verification:
         blocked = self.next_step(refreshed) not in (Step.PROCEED, Step.REMOVE_RENAMED)
         if refreshed.was_skipped and blocked:
             unaccepted = refreshed.found_providers - self.accepted if self.changed else ()
+            # The other missing instances are from earlier Jobs, or have another name.
+            unseen = refreshed.instances_by_state.intersection(refreshed.newly_missing) - refreshed.renamed
+            if self.ready and unseen:
+                report["losses"] = dict.fromkeys(map(resource_id, sorted(unseen)[:MAX_MISSING]), True)
             return report | {"unproven": provider_list(unaccepted), "blocked": True}
         missed = [address for address, one in refreshed.missing.items() if one.counts_as_miss]
         report["resources"] = missed
