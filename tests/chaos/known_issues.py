@@ -10,7 +10,6 @@ class KnownIssue(StrEnum):
 
     MISSED_MEMBER = "missed-member"
     NOT_FOUND_AFTER_PLAN = "not-found-after-plan"
-    RENAMED_AFTER_RESTORE = "renamed-after-restore"
     ID_REUSED_BEFORE_RESTORE = "id-reused-before-restore"
     UNTESTED_KEY = "untested-key"
     KEY_OF_ANOTHER_REGION = "key-of-another-region"

@@ -9,7 +9,7 @@ from __future__ import annotations
 import pytest
 from tests.chaos import actions, backup_file, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import POOL_REF, ObjectRef
+from tests.chaos.cloud import NAME_IN_DOUBT, POOL_REF, ObjectRef
 from tests.chaos.fleet import (
     CONFIRM_SECONDS,
     JOB_SECONDS,
@@ -19,7 +19,6 @@ from tests.chaos.fleet import (
     Fleet,
     Shape,
 )
-from tests.chaos.known_issues import KnownIssue
 from tests.chaos.profile import chaos_profile
 from tests.chaos.simulated_module import TYPE_WITH_MAC
 from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, restore_under_another_name
@@ -116,7 +115,7 @@ def end_doubts_about_names(fleet: Fleet, ref: ObjectRef) -> None:
     cloud = fleet.env.cloud
     was_restored = ledger_keys.RESTORED in annotations_of(fleet.env.get(*ref))
     if was_restored and (reused := cloud.reused_ids.intersection(fleet.env.state_of(ref).ids or ())):
-        cloud.excuse_wait(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
+        cloud.waits_for_person.add(NAME_IN_DOUBT)
         cloud.reused_ids -= reused
     if cloud.modules[ref].server_type == TYPE_WITH_MAC:
         return  # CAPTF recognizes the object's own servers.
@@ -125,7 +124,7 @@ def end_doubts_about_names(fleet: Fleet, ref: ObjectRef) -> None:
         # A member has no Node if its apply has failed and reported no provider ID.
         is_in_doubt = machine not in cloud.nodes and (was_restored or machine in cloud.misses)
         if is_in_doubt and cloud.new_names.pop(server, None):
-            cloud.excuse_wait(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
+            cloud.waits_for_person.add(NAME_IN_DOUBT)
 
 
 def end_faults(fleet: Fleet) -> None:

@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import POOL_REF, ObjectRef
+from tests.chaos.cloud import NAME_IN_DOUBT, POOL_REF, ObjectRef
 from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, WITH_MACS, Fleet
-from tests.chaos.known_issues import KnownIssue
 from tests.chaos.profile import chaos_profile
 from tests.chaos.simulated_module import STRANGER
 from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, servers
@@ -194,13 +193,13 @@ def end_doubts_about_serials(fleet: Fleet) -> None:
         names = stored_names(fleet, ref)
         assert STRANGER not in names.values(), f"{ref.name} has adopted another VM"
         if cloud.reused_before_a_miss & cloud.reused_ids & names.keys():
-            cloud.excuse_wait(KnownIssue.RENAMED_AFTER_RESTORE, ref.name)
+            cloud.waits_for_person.add(NAME_IN_DOUBT)
     cloud.reused_ids -= cloud.reused_before_a_miss
     for server in cloud.new_interfaces.keys() & cloud.existing.keys():
         # A member has no Node if its apply has failed and reported no provider ID.
         machine = cloud.existing[server].machine
         if machine not in cloud.nodes and cloud.new_names.pop(server, None):
-            cloud.excuse_wait(KnownIssue.RENAMED_AFTER_RESTORE, machine.name)
+            cloud.waits_for_person.add(NAME_IN_DOUBT)
 
 
 @pytest.mark.parametrize("seed", range(chaos_profile(4).max_examples))
