@@ -266,3 +266,37 @@ def test_only_the_keys_of_the_mounted_secret_are_credentials(tmp_path: Path) -> 
 
 def test_job_that_verifies_nothing_proceeds() -> None:
     assert Verification().next_step(NO_REFRESH) == Step.PROCEED
+
+
+@pytest.mark.parametrize(
+    ("verification", "reached", "expected"),
+    [
+        (DROPS, ["vm.a"], "cannot find disk.a because the refresh failed first"),
+        (replace(DROPS, noted=frozenset({resource_id("disk.a")})), ["vm.a"], Step.PROCEED),
+        (USUAL, ["vm.a"], Step.PROCEED),
+        (DROPS, ["vm.a", "disk.a"], Step.PROCEED),
+        (DROPS, [], Step.PROCEED),  # The destroy fails for the VM instead.
+    ],
+)
+def test_unread_resource_needs_a_note(
+    verification: Verification, reached: list[str], expected: Step | str
+) -> None:
+    planned = plan_without_refresh(verification, STORED, STORED, {}).with_unread(reached)
+    assert_step(verification.next_step(planned), expected)
+    has_unread = expected == Step.PROCEED and "disk.a" not in reached
+    assert verification.report(planned).get("unread", False) == has_unread
+
+
+@pytest.mark.parametrize(
+    ("verification", "seen", "losses"),
+    [
+        (READY, NO_VM, {resource_id("vm.a"): True}),
+        (DROPS, NO_VM, None),
+        (READY, RENAMED, None),
+    ],
+)
+def test_failed_refresh_reports_the_missed_vm_of_a_ready_node(
+    verification: Verification, seen: State, losses: dict[str, bool] | None
+) -> None:
+    report = verification.report(plan_without_refresh(verification, STORED, seen, {}))
+    assert (report["blocked"], report.get("losses")) == (True, losses)
