@@ -379,7 +379,7 @@ def _leave_other_mirrors(client: Verbs, request: CredentialsRequest, events: Eve
 
 
 def leave_credentials_mirror(
-    client: Verbs, cache: Reader, owner: Owner, identity: IdentityRef | None, events: Events
+    client: Verbs, cache: Reader, owner: Owner, identity: IdentityRef | None, events: Events, clock: Clock
 ) -> bool:
     """Remove the object's owner reference from the namespace's copy of the credentials Secret (the mirror).
 
@@ -387,12 +387,19 @@ def leave_credentials_mirror(
     """
     if identity is None or identity.kind == "Secret":
         return True
-    result = leave_mirror(client, owner.namespace, owner.uid, identity.name, events, cache=cache)
+    result = leave_mirror(client, owner.namespace, owner.uid, identity.name, events, cache=cache, clock=clock)
     return result is not MirrorResult.CONFLICT
 
 
 def leave_mirror(
-    client: Verbs, namespace: str, uid: str, identity: str, events: Events, *, cache: Reader | None = None
+    client: Verbs,
+    namespace: str,
+    uid: str,
+    identity: str,
+    events: Events,
+    *,
+    cache: Reader | None = None,
+    clock: Clock = SYSTEM_CLOCK,
 ) -> MirrorResult:
     """Remove the object's owner reference from the namespace's copy (mirror) of an identity's Secret.
 
@@ -401,7 +408,7 @@ def leave_mirror(
     Raises:
         ApiError: a request failed.
     """
-    result = drop_mirror_owner(client, cache or client, namespace, uid, identity)
+    result = drop_mirror_owner(client, cache or client, namespace, uid, identity, clock)
     if result is MirrorResult.DELETED:
         events.normal(
             reasons.EVENT_MIRROR_REMOVED,

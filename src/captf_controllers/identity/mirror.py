@@ -21,7 +21,13 @@ from typing import Any
 
 from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.owner import Owner
-from captf_controllers.identity.mirror_owners import MAX_MIRROR_BYTES, OwnerQueue, owner_queue, owners_after
+from captf_controllers.identity.mirror_owners import (
+    MAX_MIRROR_BYTES,
+    OwnerQueue,
+    owner_queue,
+    owners_after,
+    removal_delay,
+)
 from captf_runtime.client import AlreadyExists, Conflict, NotFound, Reader, retry_on_conflict
 from captf_runtime.client.deletes import delete_as_read
 from captf_runtime.client.verbs import Verbs
@@ -121,7 +127,7 @@ def ensure_mirror(
     queue = owner_queue(owner.namespace, identity)
 
     def ensure() -> None:
-        with queue.turn(owner.uid, owner.reference()):
+        with queue.announce(owner.uid, owner.reference()), queue.lock:
             try:
                 mirror = cache.get(SECRET, name, owner.namespace)
             except NotFound:
@@ -181,10 +187,12 @@ def remove_mirror(client: Verbs, namespace: str, identity: str) -> bool:
     return False
 
 
-def drop_mirror_owner(client: Verbs, cache: Reader, namespace: str, uid: str, identity: str) -> MirrorResult:
+def drop_mirror_owner(
+    client: Verbs, cache: Reader, namespace: str, uid: str, identity: str, clock: Clock = SYSTEM_CLOCK
+) -> MirrorResult:
     """Remove the object's owner reference from the namespace's copy (mirror) of an identity's Secret.
 
-    Delete the copy if no owner is left.
+    Delete the copy if no owner is left. With many owners, this first waits for other removals (`removal_delay`).
 
     The result `CONFLICT` means that the mirror was modified concurrently and is unchanged by this call. The caller
     should keep its finalizer and requeue.
@@ -197,9 +205,12 @@ def drop_mirror_owner(client: Verbs, cache: Reader, namespace: str, uid: str, id
     """
     queue = owner_queue(namespace, identity)
     try:
-        with queue.turn(uid, None), suppress(NotFound):
+        with queue.announce(uid, None), suppress(NotFound):
             if mirror := find_mirror(cache, namespace, identity):
-                return _drop_owner(client, mirror, uid, queue)
+                clock.sleep(removal_delay(mirror))
+            with queue.lock:
+                if mirror := find_mirror(cache, namespace, identity):
+                    return _drop_owner(client, mirror, uid, queue)
     except Conflict:
         return MirrorResult.CONFLICT
     return MirrorResult.KEPT

@@ -1,7 +1,7 @@
 """Collects the changes that concurrent reconciles make to the owners of a credential mirror, and limits their number.
 
-Every write of the mirror sends all of its owners to each watcher. A reconcile therefore announces its change before it
-waits for the lock, and the holder of the lock writes all announced changes in one request.
+Every write of the mirror stores all of its owners in etcd again, and sends them to each watcher. A reconcile therefore
+announces its change before it waits for the lock. The holder of the lock writes all announced changes in one request.
 """
 
 from __future__ import annotations
@@ -28,18 +28,17 @@ class OwnerQueue:
     """The lock of one mirror, and the changes of the threads that hold it or wait for it."""
 
     def __init__(self) -> None:
-        self._lock = threading.RLock()
+        self.lock = threading.RLock()
         self._changes: dict[str, OwnerReference | None] = {}
 
     @contextmanager
-    def turn(self, uid: str, reference: OwnerReference | None) -> Iterator[None]:
-        """Announce a change, then hold the lock during the block. An earlier holder may have written the change."""
+    def announce(self, uid: str, reference: OwnerReference | None) -> Iterator[None]:
+        """Announce a change during the block. Any holder of the lock may write it."""
         self._changes[uid] = reference
-        with self._lock:
-            try:
-                yield
-            finally:
-                self._changes.pop(uid, None)
+        try:
+            yield
+        finally:
+            self._changes.pop(uid, None)
 
     def changes(self) -> OwnerChanges:
         """Return the announced changes."""
@@ -54,6 +53,15 @@ def owner_queue(namespace: str, identity: str) -> OwnerQueue:
     """Return the queue that all threads share for the mirror of this identity in this namespace."""
     with _queues_lock:
         return _queues.setdefault((namespace, identity), OwnerQueue())
+
+
+def removal_delay(mirror: Object) -> float:
+    """Return the seconds for which the removal of an owner waits for others: 0.1 per hundred owners, and at most 1.
+
+    With one write for each machine, the deletion of 5,000 machines would add 1.5 GB to etcd's history.
+    """
+    hundreds = len(mirror["metadata"].get("ownerReferences") or ()) // 100
+    return min(0.1 * hundreds, 1.0)
 
 
 def owners_after(mirror: Object, changes: OwnerChanges) -> list[Object]:

@@ -65,7 +65,8 @@ def launch(claim: Claim, job: Object) -> Launched | Deferred:
 def _create_or_adopt(leases: Leases, job: Object) -> Launched | Deferred:
     client, owner, name = leases.client, leases.owner, name_of(job)
     try:
-        return Launched(view_job(client.create(JOB, job, owner.namespace, timeout=CREATE_TIMEOUT_SECONDS)))
+        created = client.create(JOB, job, owner.namespace, metadata_only=True, timeout=CREATE_TIMEOUT_SECONDS)
+        return Launched(view_job(job | {"metadata": created["metadata"]}))
     except errors.AlreadyExists:
         if (found := leases.job(name)) is None:
             raise  # The Job was deleted in the meantime, so its outcome is unknown.

@@ -305,7 +305,7 @@ def allow_drain(client: Verbs, finished: FinishedJob) -> None:
 def annotate_outcome(client: Verbs, finished: FinishedJob) -> Object | None:
     """Record a Job's outcome in its annotations. Call this only after the object's status was written successfully.
 
-    Return the stored Job, or None if it was deleted or replaced by another Job with the same name.
+    Return the stored Job's metadata, or None if it was deleted or replaced by another Job with the same name.
     """
     allow_drain(client, finished)  # This comes first, because the pods of a recorded Job are not read again.
     flags = {
@@ -320,9 +320,10 @@ def annotate_outcome(client: Verbs, finished: FinishedJob) -> Object | None:
     annotations = {key: keys.TRUE for key, flag in flags.items() if flag}
     if finished.plan_hash:
         annotations[storage_keys.PLAN_HASH] = finished.plan_hash
-    patch = {"metadata": {"uid": finished.job.uid, "annotations": annotations}}
+    # The list with one empty entry clears managedFields, which are 40% of a Job that nothing will apply again.
+    patch = {"metadata": {"uid": finished.job.uid, "annotations": annotations, "managedFields": [{}]}}
     try:
-        return client.patch(JOB, finished.name, patch, finished.job.namespace)
+        return client.patch(JOB, finished.name, patch, finished.job.namespace, metadata_only=True)
     except (NotFound, Conflict):
         return None
     except Invalid as error:

@@ -445,13 +445,33 @@ class TestMirrorOwners:
         prepare(ready_api, owner=self.machine("old"))
         ready_api.requests.clear()
         queue = owner_queue("team-a", "aws")
-        with ThreadPoolExecutor(3) as threads, queue.turn(OWNER.uid, OWNER.reference()):
+        with ThreadPoolExecutor(3) as threads, queue.lock:
             joined = [threads.submit(prepare, ready_api, owner=self.machine(name)) for name in "ab"]
             left = threads.submit(leave_mirror, ready_api, "team-a", "uid-old", "aws", Events(None, {}))
-            eventually(lambda: len(queue.changes()) == 4)
+            eventually(lambda: len(queue.changes()) == 3)
         assert all(one.result().ready for one in joined)
         assert left.result() is not MirrorResult.CONFLICT
         assert sorted(self.owners(ready_api)) == ["a", "b", "web"]
+        assert ready_api.writes == [("patch", "secrets", MIRROR)]
+
+    @pytest.mark.parametrize(("others", "seconds"), [(250, 0.2), (5000, 1)])
+    def test_removals_from_a_large_mirror_wait_for_each_other(self, ready_api, others, seconds):
+        prepare(ready_api)
+        mirror = ready_api.find(SECRET, MIRROR, "team-a")
+        mirror["metadata"]["ownerReferences"] += [
+            self.machine(str(number)).reference().to_dict() for number in range(others)
+        ]
+        ready_api.put(SECRET, mirror)
+        ready_api.requests.clear()
+        clock = ready_api.clock
+        with ThreadPoolExecutor(3) as threads:
+            for name in "012":
+                threads.submit(
+                    leave_mirror, ready_api, "team-a", f"uid-{name}", "aws", Events(None, {}), clock=clock
+                )
+            clock.wait_for_waiters(3)
+            clock.advance(seconds)
+        assert self.owners(ready_api) == ["web", *map(str, range(3, others))]
         assert ready_api.writes == [("patch", "secrets", MIRROR)]
 
     def test_full_mirror_is_reported_to_a_new_object_and_still_serves_its_owners(self, ready_api):
