@@ -3,8 +3,8 @@
 Each core runs one pytest process after another. Such a round has one seed, which replays each of its tests. Most
 rounds run the sequences of the simulations in `tests/chaos`. The others run the remaining randomized tests.
 
-The search ends with the number of sequences, of failures, of the sequences that ended waiting for a person, and of
-the harms that each known issue has excused.
+The search ends with the number of sequences, of failures, of the sequences that ended waiting for a person or needed
+an excuse, and of the harms that each known issue has excused.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ _SIZE_VARIABLES = ("CI", "CAPTF_CHAOS_EXAMPLES", "CAPTF_CHAOS_STEPS", "CAPTF_INT
 _OUTCOME = re.compile(r"^(\S+\.py::.+) (PASSED|FAILED|ERROR)$", re.MULTILINE)
 #: The lines that `tests/chaos/conftest.py` adds to pytest's summary.
 _EXCUSED = re.compile(r"^Harms excused by (\S+): (\d+)$", re.MULTILINE)
+_WITH_EXCUSE = re.compile(r"^Sequences with an excuse: (\d+)$", re.MULTILINE)
 _WAITING = re.compile(r"^Sequences that waited for a person because of (.+): (\d+)$", re.MULTILINE)
 #: The last line of pytest. A process that `os._exit(1)` has ended lacks it, and reports no failed test.
 _TOTALS = re.compile(r"^=+ .+ in \d.* =+$", re.MULTILINE)
@@ -57,6 +58,8 @@ class Round:
     excused: dict[str, int]
     #: The number of sequences that needed a person after their faults had ended, by their causes.
     waiting: dict[str, int]
+    #: The number of sequences with at least one excused harm.
+    with_excuse: int
 
 
 def fresh_seed() -> int:
@@ -96,7 +99,8 @@ def run_round(selection: tuple[str, ...], options: Sequence[str], seconds: float
     replays = [shlex.join([*assignments, *command, *arguments]) for arguments in failures]
     excused = {issue: int(count) for issue, count in _EXCUSED.findall(text)}
     waiting = {causes: int(count) for causes, count in _WAITING.findall(text)}
-    return Round(selection, len(outcomes), replays, excused, waiting)
+    with_excuse = sum(map(int, _WITH_EXCUSE.findall(text)))
+    return Round(selection, len(outcomes), replays, excused, waiting, with_excuse)
 
 
 def search(minutes: float, workers: int, options: Sequence[str]) -> list[Round]:
@@ -152,6 +156,7 @@ def report(rounds: Sequence[Round]) -> str:
         excused.update(result.excused)
     lines.append(f"Sequences that ended waiting for a person: {waiting.total()}.")
     lines += [f"{count:7}  {causes}" for causes, count in waiting.most_common()]
+    lines.append(f"Sequences with an excuse: {sum(result.with_excuse for result in rounds)}.")
     if excused:
         lines.append("Excused harms for each known issue in docs/known-issues.md:")
         lines += [f"{count:7}  {issue}" for issue, count in excused.most_common()]

@@ -100,14 +100,15 @@ def test_search_ends_at_the_first_failure_on_request():
 
 def test_report_adds_up_the_excused_harms_of_each_known_issue():
     rounds = [
-        soak.Round(soak.SEQUENCES, 50, [], {"rare": 0, "frequent": 2}, {"a lost VM": 3, "a new name": 1}),
-        soak.Round(soak.SEQUENCES, 10, ["pytest failed"], {"rare": 0, "frequent": 1}, {"a lost VM": 1}),
+        soak.Round(soak.SEQUENCES, 50, [], {"rare": 0, "frequent": 2}, {"a lost VM": 3, "a new name": 1}, 1),
+        soak.Round(soak.SEQUENCES, 10, ["pytest failed"], {"rare": 0, "frequent": 1}, {"a lost VM": 1}, 1),
     ]
-    assert soak.report(rounds).splitlines()[-7:] == [
+    assert soak.report(rounds).splitlines()[-8:] == [
         "The search has ended. Sequences: 60. Other randomized tests: 0. Failures: 1.",
         "Sequences that ended waiting for a person: 5.",
         "      4  a lost VM",
         "      1  a new name",
+        "Sequences with an excuse: 2.",
         "Excused harms for each known issue in docs/known-issues.md:",
         "      3  frequent",
         "      0  rare",
@@ -119,6 +120,7 @@ def test_round_counts_the_harms_that_its_sequences_excuse():
     Path("tests/chaos/test_random.py").write_text(EXCUSING_TESTS)
     result = soak.run_round(soak.SEQUENCES, [], seconds=600)
     assert result.excused == dict.fromkeys(KnownIssue, 0) | {KnownIssue.MISSED_MEMBER: 4}
+    assert result.with_excuse == 2
     assert result.waiting == {"another reason and one reason": 1}
 
 
