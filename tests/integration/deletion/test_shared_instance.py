@@ -12,6 +12,7 @@ from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
 from tests.support.vm_states import VM, VOLUME, vm_state, write_vm_state
 
+from captf_controllers.api.annotations import DELETE_FOR_MOVE
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.runner.plan.summary import MISSING_OUTPUT
 
@@ -67,6 +68,17 @@ def test_each_step_ends_the_hold(case: Case, captf: CommandLine, step: str) -> N
             case.harness.client.delete(TERRAFORM_MACHINE, "twin", TEAM, propagation_policy="Background")
     case.settle()
     assert case.released if step in ("retain", "abandon") else case.job("destroy")
+
+
+def test_why_names_the_other_machine_before_a_confirmation_of_another_hold(
+    case: Case, captf: CommandLine
+) -> None:
+    case.patch({"metadata": {"annotations": {DELETE_FOR_MOVE: ""}}})
+    case.settle()
+    diagnosis = captf.why(case)
+    assert diagnosis["findings"][0]["code"] == "LeftBehind"
+    (note,) = [one for one in diagnosis["notes"] if "also belongs to TerraformMachine twin" in one]
+    assert note.startswith("captf.io/destroy-infrastructure would destroy an instance that is in use")
 
 
 @pytest.mark.parametrize(("vm_id", "held"), [("4711", True), ("4712", False)])

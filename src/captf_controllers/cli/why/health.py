@@ -11,6 +11,7 @@ from msgspec.structs import replace
 from captf_controllers.advice.shared_instance import machines_sharing_instance, shared_instance_message
 from captf_controllers.api import causes, labels, names, reasons
 from captf_controllers.api import conditions as types
+from captf_controllers.api.annotations import DESTROY_INFRASTRUCTURE
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.diagnosis import Finding, when
@@ -65,17 +66,26 @@ def shared_instance(inspection: Inspection) -> Iterator[Finding]:
         types.INFRASTRUCTURE_HEALTHY
     ):
         return
+    if problem := _shared_instance_problem(inspection):
+        yield observed(inspection, causes.SHARED_INSTANCE, f"{problem}.\n{_WHICH_MACHINE}")
+
+
+def shared_instance_warnings(inspection: Inspection) -> Iterator[str]:
+    """Yield a note if the confirmation that ends another hold would also destroy the instance of another machine."""
+    is_held = inspection.kind == TERRAFORM_MACHINE and inspection.side_effect is not None
+    if is_held and (problem := _shared_instance_problem(inspection)):
+        yield f"{DESTROY_INFRASTRUCTURE} would destroy an instance that is in use. {problem}"
+
+
+def _shared_instance_problem(inspection: Inspection) -> str:
     selector = f"{labels.CLUSTER_NAME}={names.label_value(inspection.cluster_name)}"
     try:
         machines = inspection.client.list(TERRAFORM_MACHINE, inspection.namespace, label_selector=selector)
     except Forbidden:
         recorded = inspection.recorded_conditions.get(types.OUTPUTS_VALID)
-        problem = recorded.finding if recorded and recorded.cause == causes.SHARED_INSTANCE else ""
-    else:
-        others = machines_sharing_instance(inspection.obj, machines)
-        problem = shared_instance_message(others) if others else ""
-    if problem:
-        yield observed(inspection, causes.SHARED_INSTANCE, f"{problem}.\n{_WHICH_MACHINE}")
+        return recorded.finding if recorded and recorded.cause == causes.SHARED_INSTANCE else ""
+    others = machines_sharing_instance(inspection.obj, machines)
+    return shared_instance_message(others) if others else ""
 
 
 def address_warnings(inspection: Inspection) -> Iterator[str]:
