@@ -1,0 +1,40 @@
+"""`kubectl replace` drops a pool's `spec.providerIDList`, which has the IDs that its outputs lack."""
+
+from __future__ import annotations
+
+import pytest
+from tests.chaos import actions
+from tests.chaos.checked_environment import CheckedEnvironment
+from tests.chaos.cloud import POOL_REF, ObjectRef
+from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.test_overlapping_faults import check_with_another_module
+from tests.chaos.test_workflows import Event
+from tests.support.environment import TEAM
+
+from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_MACHINE_POOL
+
+
+def start_check_that_misses_a_silent_member(fleet: Fleet, ref: ObjectRef) -> None:
+    actions.delete_by_hand(fleet.env, ref, "server")
+    fleet.run(NODE_SECONDS + 5)
+
+
+@pytest.mark.parametrize("doubt", [start_check_that_misses_a_silent_member, check_with_another_module])
+def test_replaced_manifest_keeps_the_provider_ids(module_env: CheckedEnvironment, doubt: Event) -> None:
+    env = module_env
+    fleet = Fleet(env, PLAIN_VMS, size=0, members=2)
+    members = fleet.members
+    listed = env.get(*POOL_REF)["spec"]["providerIDList"]
+    env.client.patch(MACHINE_POOL, POOL_REF.name, {"spec": {"providerIDList": listed}}, TEAM)
+    doubt(fleet, members[0])
+
+    pool = env.get(*POOL_REF)
+    metadata = {key: pool["metadata"][key] for key in ("name", "namespace", "labels", "resourceVersion")}
+    spec = {key: value for key, value in pool["spec"].items() if key not in ("providerID", "providerIDList")}
+    env.client.update(TERRAFORM_MACHINE_POOL, pool | {"metadata": metadata, "spec": spec})
+    actions.advance_time(env, POOL_REF, 10)
+    env.checked_reconcile(POOL_REF)
+    env.patch(*POOL_REF, {"metadata": {"ownerReferences": pool["metadata"]["ownerReferences"]}})
+    fleet.run(JOB_SECONDS + 5)
+    assert fleet.members == members
+    assert {*listed} <= {*env.get(*POOL_REF)["spec"]["providerIDList"]}
