@@ -164,6 +164,6 @@ def test_job_may_drop_a_vm_only_after_an_earlier_miss_and_with_a_note(
     run = Run("destroy", "destroy", MACHINE_REF, StoredState(("vm",)), values=values)
     run.noted = frozenset({"vm"} if is_noted else ())
     cloud = Cloud(existing={"vm": Resource(MACHINE_REF, values, run, "server")}, offline={"vm"})
-    cloud.missed_by["vm"] = {"destroy", "refresh"} if was_missed else {"destroy"}
+    cloud.missed_by["vm"] = {("", "destroy"), ("", "refresh")} if was_missed else {("", "destroy")}
     cloud.begin_change(run, ready=())
     assert bool(cloud.forgotten) != (is_noted and was_missed)

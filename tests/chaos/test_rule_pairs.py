@@ -21,6 +21,9 @@ from tests.support.ipam import Allocator
 
 from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM, MACHINE
 from captf_controllers.api.labels import CONTROL_PLANE
+from captf_controllers.api.owner import Owner
+from captf_controllers.state.descriptions import Description
+from captf_controllers.state.not_found_notes import write_notes
 from captf_runtime.objects import NAMESPACE, SECRET, uid_of
 
 
@@ -97,6 +100,7 @@ def test_missed_control_plane_machine_without_node_ref_is_kept(
         ("replace", "the first miss", True),
         ("rotation", "the first miss", False),
         ("restore", "the first miss", False),
+        ("restore", "the first miss", True),
     ],
 )
 def test_destroy_of_a_missed_vm_keeps_a_note_and_the_address(
@@ -116,6 +120,19 @@ def test_destroy_of_a_missed_vm_keeps_a_note_and_the_address(
         fleet.delete_machine(ref)
     fleet.wait_until_destroyed(ref, within=1800)
     assert (noted_ids(env.stored(SECRET)), len(env.stored(IP_ADDRESS_CLAIM))) == ({server}, 1)
+
+
+def test_note_from_before_a_restore_keeps_the_address(module_env: CheckedEnvironment) -> None:
+    env = module_env
+    fleet = Fleet(env, WITH_MACS, size=1)
+    ipam = Allocator(env.client, TEAM, "nodes", ["10.0.0.10"])
+    ref = add_machine_with_address(fleet, ipam)
+    vm = {"server": Description("vm", "4711")}
+    write_notes(env.client, Owner.of(env.get(*ref)), "prod", vm, "an-earlier-destroy", env.clock.now())
+    disturb(fleet, ref, "restore")
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref)
+    assert len(env.stored(IP_ADDRESS_CLAIM)) == 1
 
 
 def test_note_and_address_outlive_their_cluster_and_a_restore(module_env: CheckedEnvironment) -> None:

@@ -87,6 +87,7 @@ def write_notes(
     annotations = {storage_keys.NOTED_FOR_JOB: job, storage_keys.EXPIRES_AT: format_time(now + KEPT_FOR)}
     note_labels = {
         labels.NOT_FOUND: owner.uid,
+        labels.NOT_FOUND_SUFFIX: owner.suffix,
         labels.CLUSTER_NAME: cluster,
         labels.MANAGED: labels.TRUE,
         labels.MOVE: "",
@@ -123,8 +124,8 @@ def withdraw_notes(client: Verbs, owner: Owner, job: str, *, found_all: bool) ->
 
 
 def notes_of(client: Verbs, owner: Owner) -> list[Object]:
-    """Return the metadata of an object's notes."""
-    selector = f"{labels.NOT_FOUND}={owner.uid}"
+    """Return the metadata of an object's notes, including those from before a restore, a move or an adoption."""
+    selector = f"{labels.NOT_FOUND_SUFFIX}={owner.suffix}"
     return client.list(SECRET, owner.namespace, label_selector=selector, metadata_only=True).items
 
 
