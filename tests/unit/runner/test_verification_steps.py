@@ -300,3 +300,14 @@ def test_failed_refresh_reports_the_missed_vm_of_a_ready_node(
 ) -> None:
     report = verification.report(plan_without_refresh(verification, STORED, seen, {}))
     assert (report["blocked"], report.get("losses")) == (True, losses)
+
+
+@pytest.mark.parametrize(
+    ("stage", "node_stayed_ready", "is_in_doubt"),
+    [(Stage.MOVED, False, True), (Stage.MOVED, True, False), (Stage.OUTLIVED, False, False)],
+)
+def test_new_name_of_a_moved_instance_of_an_unknown_type_is_in_doubt(
+    stage: Stage, node_stayed_ready: bool, is_in_doubt: bool
+) -> None:
+    record = MissingResource(stage, accepts_new_name=True, node_stayed_ready=node_stayed_ready)
+    assert record.with_new_name(set(), set(), is_vm=False).may_be_own == is_in_doubt
