@@ -13,8 +13,18 @@ from tests.support.deletion_case import credentials_of
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import ledger_keys, names
-from captf_controllers.api.kinds import MACHINE, TERRAFORM_CLUSTER_IDENTITY
-from captf_runtime.objects import JOB, LEASE, SECRET, Object, annotations_of, name_of, uid_of
+from captf_controllers.api.kinds import MACHINE, TERRAFORM_CLUSTER, TERRAFORM_CLUSTER_IDENTITY
+from captf_runtime.objects import (
+    CUSTOM_RESOURCE_DEFINITION,
+    JOB,
+    LEASE,
+    SECRET,
+    Object,
+    annotations_of,
+    is_deleting,
+    name_of,
+    uid_of,
+)
 
 #: The reason of `ApplyJobSucceeded` after each outcome that counts as a failure.
 FAILURE_REASONS = {
@@ -47,6 +57,8 @@ def check_cluster_outlives_its_machines(env: CloudEnvironment, reconcile: Reconc
 
 
 def _may_be_side_effect(env: CloudEnvironment, obj: Object) -> bool:
+    if is_deleting(env.peek(CUSTOM_RESOURCE_DEFINITION, TERRAFORM_CLUSTER.resource, "") or {}):
+        return True  # During an uninstall, even a deletion that a user has requested earlier counts as one.
     is_requested = uid_of(obj) in env.cloud.requested_deletions
     return facts.is_side_effect(obj) or not is_requested or not env.has_owner(obj) or env.cloud.was_restored
 
