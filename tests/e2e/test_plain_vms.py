@@ -439,6 +439,8 @@ def lose_and_restore_control_plane(
     report(reader.run(f'"$CHECKOUT"/{RUNBOOKS["restore"].rstrip()} --yes', cluster=NAME, snapshot=snapshot))
 
     until_complete(vms, 2)
+    noted = vms.management.list("ipaddressclaim", NAMESPACE, "captf.io/not-found")
+    assert any(lost in name_of(claim) for claim in noted)
     assert vms.nodes(WORKERS) == workers
     assert has_object(vms, f"before-{name}")
     assert not has_object(vms, f"after-{name}")
@@ -480,7 +482,9 @@ def until_complete(vms: RealCluster, machines: int, version: str = OLD_VERSION) 
         address["spec"]["address"]: address["spec"]["claimRef"]["name"]
         for address in vms.management.list("ipaddresses.ipam.cluster.x-k8s.io", NAMESPACE)
     }
-    assert len(claimed) == machines
+    # The note of a VM that a scenario has removed by hand keeps its address.
+    noted = vms.management.list("ipaddressclaim", NAMESPACE, "captf.io/not-found")
+    assert len(claimed) == machines + len(noted)
     for node in vms.workload.until("the Nodes are listed", lambda: vms.workload.list("node")):
         (address,) = [item["address"] for item in status(node)["addresses"] if item["type"] == "InternalIP"]
         assert name_of(node) in claimed[address]
