@@ -18,6 +18,7 @@ from tests.support.modules import captf_module, git_source, write_files
 from tests.system import hypervisor
 from tests.system.places import write_mirror
 
+from captf_controllers.authoring.trying.trial import trial
 from captf_controllers.cli.captf import main
 from captf_controllers.localenv.environment import MODULES, find_runtime
 from captf_runtime.testing.programs import require
@@ -161,6 +162,21 @@ def test_pool_without_machines_fails_if_a_new_token_would_stop_it(
     )
     assert re.search(r"would replace these resources: \S*hv_vm.gateway.*forced by", done.stderr), done.output
     assert (done.exit_code, done.stdout.count("was destroyed"), platform.vms()) == (1, 2, {})
+
+
+@pytest.mark.slow
+@pytest.mark.long
+def test_destroy_is_repeated_after_it_has_missed_a_resource(tmp_path: Path) -> None:
+    platform = hypervisor.Hypervisor(tmp_path / "vms")
+    hypervisor.write_mirror(tmp_path / "mirror")
+    hypervisor.write_runtime_without_tls(tmp_path / "terraform", find_runtime())
+    module = shutil.copytree(MODULES / "cluster", tmp_path / "cluster")
+    vms = 'resource "hv_vm" "a" { name = "a" }\nresource "hv_vm" "b" { name = "b" }\n'
+    write_files(module, {"vms.tf": hypervisor.PROVIDER + vms})
+    with trial(tmp_path / "terraform", {"cluster": module}, tmp_path / "mirror", {}) as running:
+        running.apply("cluster", {"hypervisor": str(platform.folder)}, "", control_plane=False)
+        platform.delete(min(platform.vms()))
+    assert platform.vms() == {}
 
 
 @pytest.mark.slow
