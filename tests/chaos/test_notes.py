@@ -22,7 +22,9 @@ from tests.support.ipam import Allocator
 
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM
-from captf_controllers.state.not_found_notes import delete_expired_notes, read_note
+from captf_controllers.api.owner import Owner
+from captf_controllers.state.descriptions import Description
+from captf_controllers.state.not_found_notes import delete_expired_notes, read_note, write_notes
 from captf_runtime.objects import NAMESPACE, SECRET, Object, labels_of, name_of
 
 
@@ -221,6 +223,20 @@ def test_note_keeps_the_address(fleet: Fleet, end: str, is_moved: bool) -> None:
     ipam.step()
     assert kept not in map(name_of, env.stored(IP_ADDRESS_CLAIM))
     assert bool(notes(fleet)) == (end == "the pool is full")
+
+
+@pytest.mark.parametrize("is_its_own", [True, False])
+def test_note_without_the_suffix_label_keeps_only_its_own_address(fleet: Fleet, is_its_own: bool) -> None:
+    env = fleet.env
+    ref = add_machine_with_address(fleet, Allocator(env.client, TEAM, "nodes", ["10.0.0.10"]))
+    owner = Owner.of(env.get(*(ref if is_its_own else CLUSTER_REF)))
+    vm = {"server": Description("vm", "4711")}
+    write_notes(env.client, owner, "prod", vm, "an-earlier-destroy", env.clock.now())
+    without_suffix = {"metadata": {"labels": {labels.NOT_FOUND_SUFFIX: None}}}
+    env.client.patch(SECRET, name_of(notes(fleet)[0]), without_suffix, TEAM)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref)
+    assert bool(env.stored(IP_ADDRESS_CLAIM)) == is_its_own
 
 
 def test_outage_of_the_ipam_provider_releases_no_address(fleet: Fleet) -> None:

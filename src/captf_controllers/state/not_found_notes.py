@@ -124,9 +124,17 @@ def withdraw_notes(client: Verbs, owner: Owner, job: str, *, found_all: bool) ->
 
 
 def notes_of(client: Verbs, owner: Owner) -> list[Object]:
-    """Return the metadata of an object's notes, including those from before a restore, a move or an adoption."""
+    """Return the metadata of an object's notes, including those from before a restore, a move or an adoption.
+
+    The notes of an earlier manager lack the label with the suffix, so their content identifies the object.
+    """
     selector = f"{labels.NOT_FOUND_SUFFIX}={owner.suffix}"
-    return client.list(SECRET, owner.namespace, label_selector=selector, metadata_only=True).items
+    found = client.list(SECRET, owner.namespace, label_selector=selector, metadata_only=True).items
+    unlabelled = f"{labels.NOT_FOUND},!{labels.NOT_FOUND_SUFFIX}"
+    for secret in client.list(SECRET, owner.namespace, label_selector=unlabelled):
+        if (note := read_note(secret)) and (note.kind, note.name) == (owner.kind, owner.name):
+            found.append(secret)
+    return found
 
 
 def read_note(secret: Object) -> Note | None:
