@@ -6,18 +6,12 @@ stay Ready, because a remediation of either one would drain the Node of the othe
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Sequence, Set
 
 from captf_controllers.advice.messages import NAMES_SHOWN
-from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons
-from captf_controllers.capi.node_health import owner_condition
 from captf_controllers.json_paths import text_at
 from captf_controllers.text import join_first
 from captf_runtime.objects import Object, is_deleting, name_of
-
-#: The health reasons of an instance that exists.
-_FOUND = (reasons.HEALTHY, reasons.INSTANCE_STOPPED, reasons.INSTANCE_UNHEALTHY)
 
 
 def instance_keys(machine: Object) -> set[str]:
@@ -25,20 +19,15 @@ def instance_keys(machine: Object) -> set[str]:
     return {text_at(machine, "spec", "providerID"), text_at(machine, "status", "instanceHash")} - {""}
 
 
-def machines_sharing_instance(machine: Object, candidates: Iterable[Object]) -> list[str]:
-    """Return the sorted names of the other TerraformMachines that have this machine's instance.
+def machines_sharing_instance(name: str, keys: Set[str], candidates: Iterable[Object]) -> list[str]:
+    """Return the sorted names of the TerraformMachines, other than `name`, that have one of these `instance_keys`.
 
-    Some platforms reuse the ID of a deleted instance, so a machine counts only if its last check has found the
-    instance. A terminating machine does not count either.
+    A terminating machine does not count. An unhealthy one does, because a check can miss an instance that exists.
     """
-    own = instance_keys(machine)
     return sorted(
         name_of(other)
         for other in candidates
-        if own & instance_keys(other)
-        and name_of(other) != name_of(machine)
-        and not is_deleting(other)
-        and owner_condition(other, types.INFRASTRUCTURE_HEALTHY).get("reason") in _FOUND
+        if keys & instance_keys(other) and name_of(other) != name and not is_deleting(other)
     )
 
 

@@ -17,9 +17,6 @@ from captf_controllers.json_paths import at, list_at, members, text_at
 from captf_controllers.runner.plan.provider_table import is_inventory_record, is_vm, may_be_vm, serials_of
 from captf_controllers.runner.state.sensitive_attributes import marked_texts
 
-#: The start of a hash that covers a UUID or a MAC address. A VM with a reused ID has another such hash.
-WITH_SERIALS: Final = "s:"
-
 _HASH_LENGTH: Final = 32
 #: The size of the largest resource that is decoded. A VM has at most a few copies of its user data.
 _MAX_RESOURCE_BYTES: Final = 512 * 1024
@@ -57,5 +54,4 @@ def _hash_instance(type_: str, instance: object) -> str:
     sensitive = {text.lower() for text in marked_texts(attributes, list_at(instance, "sensitive_attributes"))}
     if not id_ or any(value.lower() in sensitive for value in values):
         return ""
-    digest = sha256(json.dumps([type_, *values]).encode()).hexdigest()[:_HASH_LENGTH]
-    return WITH_SERIALS + digest if serials else digest
+    return sha256(json.dumps([type_, *values]).encode()).hexdigest()[:_HASH_LENGTH]

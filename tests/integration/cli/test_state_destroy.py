@@ -128,7 +128,7 @@ def test_manager_holds_the_destroy_of_an_instance_that_another_machine_has_taken
     harness = case.harness
     harness.provisioned(case.kind, "twin")
     harness.restart()
-    harness.env = replace(harness.env, same_instance=lambda _: [case.name, "twin"])
+    harness.env = replace(harness.env, same_instance=lambda *_: [case.name, "twin"])
     case.settle()
     assert (case.jobs(), "also belongs to TerraformMachine twin" in case.message("Deleting")) == ([], True)
 

@@ -53,12 +53,12 @@ def test_drift_names_its_first_resources_and_the_job_that_found_it(captf: Comman
     ("change", "shared"),
     [
         ({}, True),
-        ({"status": {"conditions": []}}, False),
+        ({"status": {"conditions": []}}, True),
         ({"metadata": {"labels": {"cluster.x-k8s.io/cluster-name": "other"}}}, False),
     ],
     ids=["healthy", "not healthy", "in another cluster"],
 )
-def test_provider_id_is_shared_only_with_a_healthy_machine_of_the_cluster(
+def test_provider_id_is_shared_only_with_a_machine_of_the_cluster(
     captf: CommandLine, machine_case: Case, change: dict[str, object], shared: bool
 ) -> None:
     harness = machine_case.harness

@@ -16,6 +16,8 @@ from captf_controllers.api.annotations import DELETE_FOR_MOVE
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.runner.plan.summary import MISSING_OUTPUT
 
+MAC = "02:00:00:00:00:01"
+
 
 @pytest.fixture
 def case(machine_case: Case) -> Case:
@@ -24,28 +26,18 @@ def case(machine_case: Case) -> Case:
     machine_case.provision()
     harness.provisioned(machine_case.kind, "twin")
     harness.restart()
-    harness.env = replace(harness.env, same_instance=lambda _: [machine_case.name, "twin"])
+    harness.env = replace(harness.env, same_instance=lambda *_: [machine_case.name, "twin"])
     machine_case.delete()
     return machine_case
 
 
-@pytest.mark.parametrize(
-    ("health", "held"),
-    [
-        ("Healthy", True),
-        ("InstanceStopped", True),
-        ("InstanceDegraded", False),
-        ("InstanceTerminated", False),
-    ],
-)
-def test_destroy_is_held_only_if_the_other_machine_has_found_the_instance(
-    case: Case, health: str, held: bool
-) -> None:
+@pytest.mark.parametrize("health", ["Healthy", "InstanceStopped", "InstanceDegraded", "InstanceTerminated"])
+def test_destroy_is_held_whatever_the_health_of_the_other_machine(case: Case, health: str) -> None:
     condition = case.harness.condition(case.kind, "twin", "InfrastructureHealthy")
     status = {"conditions": [condition | {"status": str(health == "Healthy"), "reason": health}]}
     case.harness.client.patch(TERRAFORM_MACHINE, "twin", {"status": status}, TEAM, subresource="status")
     case.settle()
-    assert (case.jobs("destroy") == []) == held
+    assert case.jobs("destroy") == []
 
 
 @pytest.mark.parametrize("step", ["retain", "abandon", "confirm", "delete both"])
@@ -95,40 +87,42 @@ def test_states_show_the_shared_vm_of_machines_with_different_provider_ids(
     for provider_id in (None, "captf://twin"):
         harness.patch(case.kind, "twin", {"spec": {"providerID": provider_id}})
     harness.restart()
-    harness.env = replace(harness.env, same_instance=lambda _: [case.name, "twin"])
+    harness.env = replace(harness.env, same_instance=lambda *_: [case.name, "twin"])
     case.delete()
     case.settle()
     assert (case.jobs("destroy") == []) == held
 
 
-def write_state(case: Case, name: str, mac: str, missing: str = "") -> None:
-    """Store a state in which the VM has this MAC address, or none, and which lists the address `missing`."""
-    state = json.loads(vm_state(case, case.harness.serial(case.kind, name) + 1))
-    vm = state["resources"][0]
-    if mac:
-        vm["type"] = "proxmox_virtual_environment_vm"
-        vm["instances"][0]["attributes"]["network_device"] = [{"mac_address": mac}]
+def write_state(case: Case, name: str, vm: dict[str, str], missing: str = "") -> None:
+    """Store a state whose VM has the `type`, `id` and `mac` in `vm`, and which lists the address `missing`."""
+    state = json.loads(vm_state(case, case.harness.serial(case.kind, name) + 1, vm.get("id", "4711")))
+    resource = state["resources"][0]
+    resource["type"] = vm.get("type", "proxmox_virtual_environment_vm")
+    if "mac" in vm:
+        resource["instances"][0]["attributes"]["network_device"] = [{"mac_address": vm["mac"]}]
     if missing:
-        address = missing.replace("hcloud_server", vm["type"])
+        address = missing.replace("hcloud_server", resource["type"])
         state["outputs"][MISSING_OUTPUT] = {"value": {"addresses": [address], "remaining": 1}}
     payload = state_secrets.payload(json.dumps(state).encode())
     case.harness.write_state(case.kind, name, cluster=case.cluster, payload=payload)
 
 
 @pytest.mark.parametrize(
-    ("missing", "own_mac", "other_mac", "held"),
+    ("missing", "own", "other", "held"),
     [
-        pytest.param(VOLUME, "", "", True, id="only a volume is missing"),
-        pytest.param(VM, "", "", False, id="the ID may be reused"),
-        pytest.param(VM, "02:00:00:00:00:01", "02:00:00:00:00:02", False, id="the ID is reused"),
-        pytest.param(VM, "02:00:00:00:00:01", "02:00:00:00:00:01", True, id="the VM is back"),
+        pytest.param(VOLUME, {}, {"id": "4712"}, True, id="only a volume is missing"),
+        pytest.param(VM, {}, {}, True, id="same ID without serials"),
+        pytest.param(VM, {"mac": MAC}, {"mac": MAC}, True, id="same ID and serials"),
+        pytest.param(VM, {"type": "acme_box"}, {"type": "acme_box"}, True, id="no known VM type"),
+        pytest.param(VM, {}, {"id": "4712"}, False, id="the provider ID is reused"),
+        pytest.param(VM, {"mac": MAC}, {"mac": "02:00:00:00:00:02"}, False, id="the VM ID is reused"),
     ],
 )
-def test_missing_resource_ends_the_hold_only_if_the_id_may_be_reused(
-    case: Case, missing: str, own_mac: str, other_mac: str, held: bool
+def test_missing_vm_ends_the_hold_only_if_the_states_have_different_vms(
+    case: Case, missing: str, own: dict[str, str], other: dict[str, str], held: bool
 ) -> None:
-    write_state(case, "twin", other_mac)
+    write_state(case, "twin", other)
     case.harness.settle(case.kind, "twin")
-    write_state(case, case.name, own_mac, missing)
+    write_state(case, case.name, own, missing)
     case.settle()
     assert (case.jobs("destroy") == []) == held

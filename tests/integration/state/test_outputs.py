@@ -258,7 +258,7 @@ def test_machine_reads_only_a_few_others_with_a_constant_provider_id(
         harness.add(MACHINE_KIND, name)
         apply_with(harness, MACHINE_KIND, name)
     harness.restart()
-    harness.env = replace(harness.env, same_instance=lambda _: machines)
+    harness.env = replace(harness.env, same_instance=lambda *_: machines)
     get = Mock(wraps=harness.env.cache.get)
     monkeypatch.setattr(harness.env.cache, "get", get)
 

@@ -8,7 +8,11 @@ from functools import cache
 
 from msgspec.structs import replace
 
-from captf_controllers.advice.shared_instance import machines_sharing_instance, shared_instance_message
+from captf_controllers.advice.shared_instance import (
+    instance_keys,
+    machines_sharing_instance,
+    shared_instance_message,
+)
 from captf_controllers.api import causes, labels, names, reasons
 from captf_controllers.api import conditions as types
 from captf_controllers.api.annotations import DESTROY_INFRASTRUCTURE
@@ -58,7 +62,7 @@ def with_unverified_health(inspection: Inspection, finding: Finding) -> Finding:
 
 
 def shared_instance(inspection: Inspection) -> Iterator[Finding]:
-    """Yield a finding if another healthy machine has the instance of this one.
+    """Yield a finding if another machine has the instance of this healthy one.
 
     The machines are listed, because the controller reports the conflict on the older machine only at its next check.
     """
@@ -84,7 +88,7 @@ def _shared_instance_problem(inspection: Inspection) -> str:
     except Forbidden:
         recorded = inspection.recorded_conditions.get(types.OUTPUTS_VALID)
         return recorded.finding if recorded and recorded.cause == causes.SHARED_INSTANCE else ""
-    others = machines_sharing_instance(inspection.obj, machines)
+    others = machines_sharing_instance(inspection.name, instance_keys(inspection.obj), machines)
     return shared_instance_message(others) if others else ""
 
 
