@@ -14,6 +14,7 @@ from tests.support.environment import HEALTHY, TEAM, Harness
 from captf_controllers.api import labels, names
 from captf_controllers.api.annotations import PAUSED
 from captf_controllers.api.kinds import GROUP, MACHINE, MACHINE_POOL, TERRAFORM_MACHINE_POOL_MACHINE
+from captf_controllers.controllers.pool_machine import release_member
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import SECRET, Kind, Object, format_time, is_deleting, labels_of, name_of, uid_of
 
@@ -78,6 +79,32 @@ class MemberPool:
         for name in self.machines():
             self.client.patch(MACHINE, name, {"metadata": {"ownerReferences": [self._owner()]}}, TEAM)
         self.harness.patch(POOL, NAME, {"metadata": {"annotations": {PAUSED: None}}})
+
+    def retain_and_adopt(self) -> None:
+        """Retain the pool, delete its members and their Machines, and create a pool that adopts the state."""
+        spec = self.harness.get(POOL, NAME)["spec"]
+        template = self.harness.reader.get(MACHINE_POOL, NAME, TEAM)["spec"]
+        self.edit(deletionPolicy="Retain")
+        self.harness.delete(POOL, NAME)
+        self.settle()
+        self.harness.step()
+        for name, member in self.members().items():
+            release_member(self.client, self.harness.cache, member)
+            self.delete(MACHINE, name)
+            self.remove_machine(name)
+
+        kept = ("machinePoolMachines", "rolloutStrategy", "variables")
+        self.harness.add(
+            POOL, NAME, adoptRetainedState=True, **{key: spec[key] for key in kept if key in spec}
+        )
+        self.change(
+            replicas=template["replicas"],
+            failureDomains=template.get("failureDomains"),
+            template={"spec": {"version": template["template"]["spec"]["version"]}},
+        )
+        self.settle()
+        self.settle()
+        self.create_machines()
 
     # Observations
 

@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from captf_controllers.contract.rendering import MAX_INPUTS_BYTES, Files
+from captf_controllers.ledger.data_disks import members_that_keep_disks
 from captf_controllers.ledger.encoding import encode_earlier
 from captf_controllers.ledger.marks import FailedCreations, StartedApply, StateVersion
 from captf_controllers.ledger.missing import MissingRecord
@@ -19,6 +20,7 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs
 from captf_controllers.ledger.unfinished import Progress
 from captf_controllers.state.parsing import State
+from captf_runtime.objects import format_time
 
 _MAX_UNPULLABLE: Final = 20
 
@@ -62,6 +64,7 @@ def apply_started(ledger: Ledger, inputs: RunInputs, *, makes_state: bool = Fals
         made_state=(makes_state or before.made_state) and not inputs.files.takes_over,
         image_digest=before.image_digest if before.image == inputs.image else "",
         earlier=earlier,
+        members_with_disks=members_that_keep_disks(ledger, inputs),
         applied_exports=exports if size <= MAX_INPUTS_BYTES else None,
     )
     return replace(ledger, durable=durable)
@@ -194,6 +197,24 @@ def state_unsaved(ledger: Ledger, job: str, cause: str) -> Ledger:
         return ledger
     unsaved = replace(progress, ended=False, uncertain=f"could not save its state: {cause}")
     return with_durable(ledger, progress=unsaved)
+
+
+def unanswered_members_retained(ledger: Ledger, members: Sequence[str], now: datetime) -> Ledger:
+    """Record in a pool's durable inputs that the creation of these members got no response.
+
+    Retain keeps that Secret, but not the members' objects. The latest apply then has an unknown outcome, which holds
+    the pool that adopts the state until a user confirms that no untracked VM exists.
+    """
+    if ledger.durable is None:
+        return ledger
+    progress = ledger.durable.progress
+    if progress is None or not progress.interrupted:
+        progress = Progress(ledger.durable.job, since=format_time(now))
+    cause = f"or an earlier Job got no response to the creation of a VM for member {', '.join(members)}"
+    if cause in progress.uncertain:
+        return ledger
+    uncertain = f"{cause}, and {progress.uncertain}" if progress.uncertain else cause
+    return with_durable(ledger, progress=replace(progress, uncertain=uncertain))
 
 
 def outcome_unknown(ledger: Ledger, job: str) -> Ledger:

@@ -12,9 +12,7 @@ from typing import Final
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.labels import CONTROL_PLANE
-from captf_controllers.capi.health_checks import DATA_DISKS, has_data_disks
 from captf_controllers.capi.node_health import has_failed_check, is_node_ready, node_name
-from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_runtime.objects import Object, annotations_of, is_deleting, labels_of
 
 #: The Machine has data disks, and its Node has joined.
@@ -23,18 +21,6 @@ HAS_DATA: Final = "captf.io/data-disks"
 LOST_NODE_REF: Final = "captf.io/lost-node-ref"
 #: An exempt Machine needs a person once its Node has been down for this long. A reboot usually takes less.
 EXEMPT_OUTAGE: Final = timedelta(minutes=5)
-
-
-def adds_data_disks(*applies: RunInputs | None) -> bool:
-    """Return whether the inputs of one of these applies add a data disk.
-
-    Pass the last successful apply and the latest started one, because a failed apply can create instances too.
-    """
-    # The search saves parsing the inputs of every other machine.
-    return any(
-        inputs is not None and DATA_DISKS.encode() in inputs.files.tfvars and has_data_disks(inputs.tfvars())
-        for inputs in applies
-    )
 
 
 def is_exempt(machine: Object) -> bool:
@@ -56,7 +42,7 @@ def exemption_changes(machine: Object, *, has_disks: bool, is_adopted: bool = Fa
     """Return the annotation changes that start or end the Machine's exemption.
 
     Args:
-        has_disks: whether the applied inputs add a data disk.
+        has_disks: whether the stored inputs show that the instance has a data disk.
         is_adopted: whether the instance had an earlier Machine. Cluster API deleted the Node with it, and a running
             kubelet does not register again.
     """
@@ -86,7 +72,7 @@ def _keeps_data(machine: Object, has_disks: bool) -> bool:
     present = annotations_of(machine)
     if present.get(keys.KEEP_DATA) == "false" or _has_users_request(machine):
         return False
-    # A move drops the `nodeRef`, and a member keeps its disks after an edit of the pool has removed the variable.
+    # A move drops the `nodeRef`, and the stored inputs may be lost or may not list the member.
     if is_exempt_for_data(machine):
         return True
     return has_disks and (bool(node_name(machine)) or keys.HAD_NODE in present)

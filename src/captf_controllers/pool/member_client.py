@@ -162,7 +162,7 @@ class MemberClient:
         """Update the exemption of the member's Machine from health checks, and request or withdraw its remediation."""
         if view.machine is None or not view.has_live_machine:
             return
-        has_disks = view.pool.has_data_disks
+        has_disks = view.has_data_disks
         machine = update_exemption(self.client, view.machine, has_disks=has_disks)
         if ready := ready_condition(view):
             changes = remediation_annotations(machine, policy, ready.reason, samples=0, has_disks=has_disks)

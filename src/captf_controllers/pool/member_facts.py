@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
@@ -25,8 +25,8 @@ from captf_controllers.api.workspace import LastRun
 from captf_controllers.contract.inputs import MEMBERS_INPUT
 from captf_controllers.jobs.history import History
 from captf_controllers.json_paths import at, integer_at, optional_text_at, strings_at
+from captf_controllers.ledger.data_disks import MembersWithDisks
 from captf_controllers.ledger.stored_inputs import RunInputs
-from captf_controllers.observe.exemptions import adds_data_disks
 from captf_controllers.pool import module_hashes
 from captf_controllers.status.gate import Gate
 from captf_controllers.text import join_first
@@ -63,6 +63,7 @@ class PoolFacts:
         missing: the addresses of the resources that the last check did not find.
         unconfirmed_ids: the pool's published provider IDs while a second check has yet to miss these resources too.
         uses_fallback_image: see `Ledger.uses_fallback_image`.
+        with_disks: the members that may have data disks.
     """
 
     name: str
@@ -80,6 +81,7 @@ class PoolFacts:
     unconfirmed_ids: Collection[str] = ()
     uses_fallback_image: bool = False
     rollout_strategy: RolloutStrategy | None = None
+    with_disks: MembersWithDisks = field(default_factory=MembersWithDisks)
 
     @property
     def machine_spec(self) -> Object:
@@ -108,10 +110,6 @@ class PoolFacts:
     def domains(self) -> Sequence[str]:
         """The failure domains for new members."""
         return self.requested_domains or self.cluster_domains
-
-    @cached_property
-    def has_data_disks(self) -> bool:
-        return adds_data_disks(self.applied, self.attempted)
 
     @cached_property
     def attempted_members(self) -> MemberSettings:

@@ -37,6 +37,8 @@ from captf_controllers.contract.outputs import OutputsResult
 from captf_controllers.inputs.build import Inputs, InputsRequest, gather
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.json_paths import at
+from captf_controllers.ledger import transitions
+from captf_controllers.ledger.data_disks import MembersWithDisks
 from captf_controllers.observe.evidence import BLOCKED_DRAIN_MINUTES, DRAIN_BLOCKED, Evidence
 from captf_controllers.pool import member_facts, scaling_and_rollout
 from captf_controllers.pool.machines import deletion_timeouts, is_owned
@@ -146,6 +148,15 @@ def hold_for_unanswered_creation(scope: Scope) -> Blocker | None:
     return None
 
 
+def retain_unanswered_creations(scope: Scope) -> None:
+    """Copy the holds of the members that may have an untracked VM to the Secrets that Retain keeps."""
+    if not narrow(scope.spec, TerraformMachinePoolSpec).machine_pool_machines:
+        return
+    listed = _client(scope.client, scope.env, scope).list_members()
+    if held := sorted(name for name, member in listed.items() if member_facts.unanswered_job_of(member)):
+        scope.record(transitions.unanswered_members_retained(scope.ledger, held, scope.now))
+
+
 def drain_before_destroy(scope: Scope) -> Blocker | None:
     """Delete the Machines of a pool that is about to be destroyed, and return a blocker until all are drained.
 
@@ -215,6 +226,7 @@ def _pool_facts(client: Verbs, evidence: Evidence, outputs: OutputsResult | None
         unconfirmed_ids=frozenset(spec.provider_id_list or ()) if evidence.second_check_time else (),
         uses_fallback_image=evidence.ledger.uses_fallback_image,
         rollout_strategy=spec.rollout_strategy,
+        with_disks=MembersWithDisks.of(evidence.ledger) if has_members else MembersWithDisks(),
     )
 
 

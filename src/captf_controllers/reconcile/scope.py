@@ -185,6 +185,9 @@ class Adapter:
         """Prepare for a destroy Job that is about to start. Return the reason if it must wait."""
         return None
 
+    def before_retain(self, scope: Scope) -> None:
+        """Store in the object's Secrets what an object that adopts them must know."""
+
     def conditions(self, results: Results) -> Mapping[str, Observation | None]:
         """Return the changed conditions that only this kind has, by type. None removes a condition."""
         return {}

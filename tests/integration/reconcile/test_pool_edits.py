@@ -12,10 +12,8 @@ from tests.support.pool_machines import MEMBER, NAME, POOL
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.canonical import canonical
-from captf_controllers.api.kinds import MACHINE
 from captf_controllers.api.owner import Owner
 from captf_controllers.capi.node_health import is_node_ready
-from captf_controllers.controllers.pool_machine import release_member
 from captf_controllers.jobs.views import fingerprint
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.model import Ledger
@@ -305,26 +303,26 @@ def test_pause_keeps_the_old_members_if_the_extra_one_has_data_disks_and_is_sile
     assert (pool.destroyed, len(pool.servers)) == ([extra], REPLICAS)
 
 
+def test_adopted_member_stays_exempt_after_an_edit_has_removed_the_data_disks(harness: Harness) -> None:
+    pool = start(harness, "OnDelete", **DATA_DISKS)
+    kept, replaced = pool.servers
+    pool.edit(variables={"data_disks_gib": None, "os": "new"})
+    pool.run(3)
+    pool.delete_machine(replaced)
+    pool.run_until_ready()
+    (new,) = pool.servers.keys() - {kept}
+
+    pool.retain_and_adopt()
+    pool.run_until_ready()
+    exempt = {name: keys.SKIP_REMEDIATION in annotations_of(one) for name, one in pool.machines().items()}
+    assert exempt == {kept: True, new: False}
+
+
 def test_adoption_during_a_broken_rollout_keeps_the_old_members(harness: Harness) -> None:
     pool = start(harness, **DATA_DISKS)
     old = set(pool.servers)
     broken = add_extra_member(pool, variables={"os": BROKEN_OS})
-    spec = harness.get(POOL, NAME)["spec"]
-    pool.edit(deletionPolicy="Retain")
-    harness.delete(POOL, NAME)
-    pool.settle()
-    harness.step()
-    for name, member in pool.members().items():
-        release_member(pool.client, pool.harness.cache, member)
-        pool.delete(MACHINE, name)
-        pool.remove_machine(name)
-
-    fields = {name: spec[name] for name in ("machinePoolMachines", "rolloutStrategy", "variables")}
-    harness.add(POOL, NAME, adoptRetainedState=True, **fields)
-    pool.change(replicas=REPLICAS, failureDomains=["a"], template={"spec": {"version": "v1.33.0"}})
-    pool.settle()
-    pool.settle()
-    pool.create_machines()
+    pool.retain_and_adopt()
     pool.settle()
     assert pool.terminating() == []
     for name in old:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
+
 import pytest
 from tests.support.environment import TEAM, Harness
 from tests.support.pool_cloud import CloudPool
 from tests.support.pool_machines import NAME, POOL
 
-from captf_controllers.api.annotations import CONFIRM_NO_RESOURCES, PAUSED
+from captf_controllers.api.annotations import CONFIRM_NO_RESOURCES, MANAGED_BY, PAUSED
 from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_POOL,
     TERRAFORM_MACHINE_POOL_MACHINE,
@@ -94,6 +96,25 @@ def test_deleted_member_stays_while_the_pool_replaces_another_one(
     confirm(pool, held, pool.condition()[1])
     pool.run_until_ready()
     assert held not in pool.members()
+
+
+@pytest.mark.parametrize("is_external", [False, True], ids=["Retain", "externally managed"])
+def test_hold_survives_retain_and_adopt(pool: CloudPool, harness: Harness, is_external: bool) -> None:
+    (held,) = pool.failing()
+    pool.run(3)
+    if is_external:
+        harness.patch(POOL, NAME, {"metadata": {"annotations": {MANAGED_BY: "someone"}}})
+    pool.retain_and_adopt()
+    pool.run(4, seconds=600)
+    status, message = pool.condition("StateReadable")
+    assert (status, len(pool.servers)) == ("False/ApplyOutcomeUnknown", 1)
+    assert held in message
+
+    (job,) = set(re.findall(rf"{CONFIRM_NO_RESOURCES}=([\w-]+)", message))
+    harness.patch(POOL, NAME, {"metadata": {"annotations": {CONFIRM_NO_RESOURCES: job}}})
+    pool.run(2)
+    pool.run_until_ready()
+    assert (len(pool.servers), pool.destroyed) == (2, [])
 
 
 def test_destroy_of_the_pool_waits_for_the_confirmation(pool: CloudPool, harness: Harness) -> None:

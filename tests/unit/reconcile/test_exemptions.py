@@ -9,7 +9,8 @@ import pytest
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.labels import CONTROL_PLANE
-from captf_controllers.observe.exemptions import HAS_DATA, LOST_NODE_REF, adds_data_disks, exemption_changes
+from captf_controllers.ledger.data_disks import adds_data_disks
+from captf_controllers.observe.exemptions import HAS_DATA, LOST_NODE_REF, exemption_changes
 from captf_runtime.objects import Object
 
 SKIP = keys.SKIP_REMEDIATION
