@@ -16,7 +16,7 @@ from typing import Literal
 
 from tests.chaos import cluster_api
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment, TakenBackup
-from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, ObjectRef, Run
+from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef, Run
 from tests.chaos.cloud_environment import MACHINE_FINALIZER, kind_of, ref_of
 from tests.chaos.invariants import CREDENTIALS_MARKER, VARIABLE_MARKER, conditions_of
 from tests.chaos.known_issues import KnownIssue
@@ -248,25 +248,36 @@ def delete_owner(env: CheckedEnvironment, ref: ObjectRef) -> None:
     env.remove(OWNER_KINDS[ref.kind], ref.name)
 
 
-def replace_with_manifest(env: CheckedEnvironment, ref: ObjectRef, *, owner_returns: bool = True) -> None:
+def as_manifest(obj: Object) -> Object:
+    """Return the object as `kubectl replace` sends it: without annotations, finalizers, owners and a pool's IDs."""
+    kept = ("name", "namespace", "labels", "resourceVersion")
+    metadata = {key: value for key, value in obj["metadata"].items() if key in kept}
+    generated = ("providerID", "providerIDList") if obj["kind"] == POOL_REF.kind else ()
+    spec = {key: value for key, value in obj["spec"].items() if key not in generated}
+    return obj | {"metadata": metadata, "spec": spec}
+
+
+def replace_with_manifest(env: CheckedEnvironment, ref: ObjectRef, *, owner_returns: bool = True) -> bool:
     """Send the request of `kubectl replace`. If a manager admits it, the same manager then reconciles the object.
 
     Args:
         owner_returns: Cluster API sets the owner reference again, which it does not do during a pause.
+
+    Returns:
+        Whether the object was replaced.
     """
     if (obj := env.object_of(ref)) is None:
-        return
-    kept = ("name", "namespace", "labels", "resourceVersion")
-    metadata = {key: value for key, value in obj["metadata"].items() if key in kept}
+        return False
     try:
-        env.client.update(kind_of(ref), obj | {"metadata": metadata})
+        env.client.update(kind_of(ref), as_manifest(obj))
     except (InternalError, Invalid):  # The webhook has failed closed, or has denied the request.
-        return
+        return False
     if env.server.webhooks_respond:
         advance_time(env, ref, 10)  # The cache may lag.
         env.checked_reconcile(ref)
     if owner_returns and (replaced := env.object_of(ref)) and not owner_references(replaced):
         patch(env, ref, {"metadata": {"ownerReferences": obj["metadata"].get("ownerReferences")}})
+    return True
 
 
 def remove_finalizers(env: CheckedEnvironment, ref: ObjectRef) -> None:

@@ -159,6 +159,18 @@ def test_exempt_machines_do_not_let_a_check_replace_more_than_its_limit(
 # A move
 
 
+def move_without_node_ref(fleet: Fleet, ref: ObjectRef, *, is_control_plane: bool) -> None:
+    """Move to a management cluster that cannot reach the workload cluster, and so cannot rebuild the status."""
+    env = fleet.env
+    if is_control_plane:
+        env.client.patch(MACHINE, ref.name, {"metadata": {"labels": {CONTROL_PLANE: ""}}}, TEAM)
+        fleet.run(1)
+    assert moves.move_cluster(env, ref)
+    env.cloud.nodes.remove(ref)
+    lost = {"status": {"nodeRef": None, "conditions": None}}
+    env.client.patch(MACHINE, ref.name, lost, TEAM, subresource="status")
+
+
 @pytest.mark.parametrize("role", ["control plane", "worker with data disks"])
 def test_startup_timeout_spares_a_machine_whose_node_is_unknown_after_a_move(
     module_env: CheckedEnvironment, role: str
@@ -166,14 +178,7 @@ def test_startup_timeout_spares_a_machine_whose_node_is_unknown_after_a_move(
     env = module_env
     fleet = Fleet(env, WITH_NETWORK if role == "control plane" else WITH_DATA, size=1)
     (ref,) = fleet.machines
-    if role == "control plane":
-        env.client.patch(MACHINE, ref.name, {"metadata": {"labels": {CONTROL_PLANE: ""}}}, TEAM)
-        fleet.run(1)
-    assert moves.move_cluster(env, ref)
-    # The new management cluster cannot reach the workload cluster, so it cannot rebuild the status yet.
-    env.cloud.nodes.remove(ref)
-    lost = {"status": {"nodeRef": None, "conditions": None}}
-    env.client.patch(MACHINE, ref.name, lost, TEAM, subresource="status")
+    move_without_node_ref(fleet, ref, is_control_plane=role == "control plane")
     fleet.run(60)
     actions.advance_time(env, ref, STARTUP_TIMEOUT.total_seconds())
     fleet.run(60)

@@ -81,11 +81,9 @@ def test_manifest_is_not_replaced_between_two_checks_of_a_missed_member(
 ) -> None:
     fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
     miss_silent_member(fleet, fleet.members[0])
-    pool = module_env.get(*POOL_REF)
-    metadata = {key: pool["metadata"][key] for key in ("name", "namespace", "labels", "resourceVersion")}
-    spec = {key: value for key, value in pool["spec"].items() if key != "providerIDList"}
+    manifest = actions.as_manifest(module_env.get(*POOL_REF))
     with pytest.raises(Invalid, match="no other copy"):
-        module_env.client.update(TERRAFORM_MACHINE_POOL, pool | {"metadata": metadata, "spec": spec})
+        module_env.client.update(TERRAFORM_MACHINE_POOL, manifest)
 
 
 def roll_out_without_response(pool: CloudPool) -> str:

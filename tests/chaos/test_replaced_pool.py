@@ -11,7 +11,7 @@ from tests.chaos.test_overlapping_faults import check_with_another_module
 from tests.chaos.test_workflows import Event
 from tests.support.environment import TEAM
 
-from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_MACHINE_POOL
+from captf_controllers.api.kinds import MACHINE_POOL
 
 
 def start_check_that_misses_a_silent_member(fleet: Fleet, ref: ObjectRef) -> None:
@@ -28,13 +28,7 @@ def test_replaced_manifest_keeps_the_provider_ids(module_env: CheckedEnvironment
     env.client.patch(MACHINE_POOL, POOL_REF.name, {"spec": {"providerIDList": listed}}, TEAM)
     doubt(fleet, members[0])
 
-    pool = env.get(*POOL_REF)
-    metadata = {key: pool["metadata"][key] for key in ("name", "namespace", "labels", "resourceVersion")}
-    spec = {key: value for key, value in pool["spec"].items() if key not in ("providerID", "providerIDList")}
-    env.client.update(TERRAFORM_MACHINE_POOL, pool | {"metadata": metadata, "spec": spec})
-    actions.advance_time(env, POOL_REF, 10)
-    env.checked_reconcile(POOL_REF)
-    env.patch(*POOL_REF, {"metadata": {"ownerReferences": pool["metadata"]["ownerReferences"]}})
+    assert actions.replace_with_manifest(env, POOL_REF)
     fleet.run(JOB_SECONDS + 5)
     assert fleet.members == members
     assert {*listed} <= {*env.get(*POOL_REF)["spec"]["providerIDList"]}

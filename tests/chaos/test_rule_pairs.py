@@ -5,12 +5,18 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from tests.chaos import actions, backup_file, moves
+from tests.chaos import actions, backup_file
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, Module, ObjectRef, noted_ids
 from tests.chaos.cluster_api import STARTUP_TIMEOUT
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, WITH_DATA, WITH_MACS, WITH_NETWORK, Fleet, Shape
-from tests.chaos.test_data_disks import OUTAGE_SECONDS, is_exempt, is_kept, with_checked_machines
+from tests.chaos.test_data_disks import (
+    OUTAGE_SECONDS,
+    is_exempt,
+    is_kept,
+    move_without_node_ref,
+    with_checked_machines,
+)
 from tests.chaos.test_host_maintenance import REFRESH_SECONDS, servers
 from tests.chaos.test_notes import add_machine_with_address, leave_running, migrate_offline
 from tests.chaos.test_overlapping_faults import power_on
@@ -20,7 +26,6 @@ from tests.support.environment import TEAM
 from tests.support.ipam import Allocator
 
 from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM, MACHINE
-from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.api.owner import Owner
 from captf_controllers.state.descriptions import Description
 from captf_controllers.state.not_found_notes import write_notes
@@ -78,12 +83,7 @@ def test_missed_control_plane_machine_without_node_ref_is_kept(
     env = module_env
     fleet = Fleet(env, WITH_DATA if has_data else WITH_NETWORK, size=1)
     (ref,) = fleet.machines
-    env.client.patch(MACHINE, ref.name, {"metadata": {"labels": {CONTROL_PLANE: ""}}}, TEAM)
-    fleet.run(1)
-    assert moves.move_cluster(env, ref)
-    env.cloud.nodes.remove(ref)
-    lost = {"status": {"nodeRef": None, "conditions": None}}
-    env.client.patch(MACHINE, ref.name, lost, TEAM, subresource="status")
+    move_without_node_ref(fleet, ref, is_control_plane=True)
     migrate_offline(fleet, ref)
     fleet.run(60)
     disturb(fleet, ref, event)
