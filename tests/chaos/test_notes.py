@@ -228,7 +228,8 @@ def test_note_keeps_the_address(fleet: Fleet, end: str, is_moved: bool) -> None:
 @pytest.mark.parametrize("is_its_own", [True, False])
 def test_note_without_the_suffix_label_keeps_only_its_own_address(fleet: Fleet, is_its_own: bool) -> None:
     env = fleet.env
-    ref = add_machine_with_address(fleet, Allocator(env.client, TEAM, "nodes", ["10.0.0.10"]))
+    ipam = Allocator(env.client, TEAM, "nodes", ["10.0.0.10"])
+    ref = add_machine_with_address(fleet, ipam)
     owner = Owner.of(env.get(*(ref if is_its_own else CLUSTER_REF)))
     vm = {"server": Description("vm", "4711")}
     write_notes(env.client, owner, "prod", vm, "an-earlier-destroy", env.clock.now())
@@ -236,6 +237,7 @@ def test_note_without_the_suffix_label_keeps_only_its_own_address(fleet: Fleet, 
     env.client.patch(SECRET, name_of(notes(fleet)[0]), without_suffix, TEAM)
     fleet.delete_machine(ref)
     fleet.wait_until_destroyed(ref)
+    ipam.step()
     assert bool(env.stored(IP_ADDRESS_CLAIM)) == is_its_own
 
 
