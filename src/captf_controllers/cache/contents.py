@@ -31,20 +31,43 @@ class _Entry(NamedTuple):
     json: bytes
     #: False if only the metadata is stored.
     full: bool
+    #: The length of the JSON with `owners`.
+    size: int
+    #: The owner references of a credential mirror, which `json` then lacks.
+    owners: tuple[Object, ...]
+
+    @classmethod
+    def of(cls, obj: Object, *, full: bool) -> _Entry:
+        """Return the entry of an object without managed fields."""
+        json = msgspec.json.encode(obj)
+        size = len(json)
+        metadata = dict(obj["metadata"])
+        owners = tuple(metadata.pop("ownerReferences", None) or ()) if mirrored_identity(obj) else ()
+        if owners:
+            json = msgspec.json.encode({**obj, "metadata": metadata})
+        return cls(resource_version_of(obj), json, full, size, owners)
+
+    def decode(self) -> Object:
+        """Return a copy of the object. All copies share the entries of `owners`."""
+        obj: Object = msgspec.json.decode(self.json)
+        if self.owners:
+            obj["metadata"]["ownerReferences"] = list(self.owners)
+        return obj
 
 
 class ContentCache:
     """An LRU cache of objects, shared by all reconciles. Thread-safe.
 
     Of an object that is larger than 1/64 of `max_bytes`, only the metadata is stored. A credential mirror may have
-    a quarter of `max_bytes`, because it grows with the number of objects that read it.
+    a quarter of `max_bytes`, because it grows with the number of objects that read it. For the same reason, its
+    owner references are not decoded for each read. Readers share them, and must not modify a reference.
     """
 
     def __init__(self, max_bytes: int = 16 * 2**20) -> None:
         self._lock = threading.Lock()
         self._max_bytes = max_bytes
         self._entries: LRUCache[tuple[Kind, str, str], _Entry] = LRUCache(
-            max_bytes, lambda entry: len(entry.json) + _ENTRY_OVERHEAD_BYTES
+            max_bytes, lambda entry: entry.size + _ENTRY_OVERHEAD_BYTES
         )
         #: Maps a name and resourceVersion to a value that all equivalent versions of that object share.
         self._equivalent: LRUCache[tuple[str, str], tuple[str, str]] = LRUCache(8192)
@@ -53,15 +76,15 @@ class ContentCache:
         """Store an object that was read. `full` is False if the response held only metadata."""
         key, version = (kind, namespace_of(obj), name_of(obj)), resource_version_of(obj)
         metadata = {field: value for field, value in obj["metadata"].items() if field != "managedFields"}
-        json = msgspec.json.encode({**obj, "metadata": metadata})
-        if len(json) > self._max_bytes // (4 if mirrored_identity(obj) else 64):
-            json, full = msgspec.json.encode(_metadata_only(kind, metadata)), False
+        new = _Entry.of({**obj, "metadata": metadata}, full=full)
+        if new.size > self._max_bytes // (4 if mirrored_identity(obj) else 64):
+            new = _Entry.of(_metadata_only(kind, metadata), full=False)
         with self._lock:
             if kind == TERRAFORM_CLUSTER_IDENTITY:
                 self._equivalent[name_of(obj), version] = uid_of(obj), str(generation_of(obj))
             entry = self._entries.get(key)
-            if entry is None or not self._covers(key, entry, version) or (full and not entry.full):
-                self._entries[key] = _Entry(version, json, full)
+            if entry is None or not self._covers(key, entry, version) or (new.full and not entry.full):
+                self._entries[key] = new
 
     def _covers(self, key: tuple[Kind, str, str], entry: _Entry, version: str) -> bool:
         """Return whether the entry has this version, or one that differs only in this process's changes of owners."""
@@ -96,8 +119,8 @@ class ContentCache:
                 entry = self._entries.get(key)
                 if entry is None or not self._covers(key, entry, version) or (full and not entry.full):
                     return None
-                found.append(entry.json)
-        decoded = map(msgspec.json.decode, found)
+                found.append(entry)
+        decoded = map(_Entry.decode, found)
         return [obj if full else _metadata_only(read.kind, obj["metadata"]) for obj in decoded]
 
     def normalize_versions(self, versions: Versions | None) -> Versions | None:
