@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from tests.chaos import actions, starting_points
+from tests.chaos import actions, deletion_events, starting_points
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import (
     MACHINE_REF,
@@ -23,6 +23,7 @@ from tests.chaos.cloud import (
 from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.known_issues import KnownIssue
 from tests.chaos.test_workflows import BACKOFF_SECONDS, check
+from tests.support.cluster_backup import RestoreOptions, Tool
 
 FOLDER = Path(__file__).parent
 MEMBER = member_ref("p1-a")
@@ -62,6 +63,31 @@ def test_abandon_is_no_excuse(env: CheckedEnvironment) -> None:
     actions.delete(env, MACHINE_REF)
     env.checked_reconcile(MACHINE_REF)
     assert (len(env.cloud.waived), env.cloud.excused) == (1, set())
+
+
+@pytest.mark.parametrize("tool", [Tool.VELERO, Tool.KUBECTL])
+def test_object_that_a_restore_skips_is_excused_only_without_its_state(
+    env: CheckedEnvironment, tool: Tool
+) -> None:
+    starting_points.reset(env, starting_points.all_deleting)
+    actions.restore_backup(env, MACHINE_REF, RestoreOptions(tool))
+    assert env.object_of(MACHINE_REF) is None
+    env.checked_reconcile(MACHINE_REF)
+    deletion_events.sweep(env, MACHINE_REF)
+    env.check_invariants()
+    assert env.state_of(MACHINE_REF).ids
+    assert not env.cloud.excused
+    actions.delete_secrets(env, MACHINE_REF, "state")
+    env.check_invariants()
+    assert env.cloud.excused == {(KnownIssue.NOT_IN_BACKUP, MACHINE_REF.name)}
+
+
+@pytest.mark.parametrize("is_protected", [False, True])
+def test_reused_id_is_excused_only_when_a_job_changes_it_without_protection(is_protected: bool) -> None:
+    values = Values("north", None, None, None, "identity", "a:1")
+    cloud = Cloud(reused_ids={"vm"}, reused_without_protection=set() if is_protected else {"vm"})
+    cloud.destroy(Run("destroy", "destroy", MACHINE_REF, StoredState(("vm",)), values=values))
+    assert (bool(cloud.excused), bool(cloud.misplaced)) == (not is_protected, is_protected)
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,6 @@ from tests.chaos.backup_file import BackupFile
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, PLAIN_VMS, Fleet
-from tests.chaos.known_issues import KnownIssue
 from tests.chaos.starting_points import StartingPoint
 from tests.chaos.test_invariants import PROFILE, ManagementCluster, run_sequence
 from tests.chaos.test_overlapping_faults import power_off
@@ -176,6 +175,7 @@ class RestoredManagementCluster(ManagementCluster):
         for ref in deleted:
             actions.delete_by_hand(env, ref)
         env.cloud.reused_ids.clear()
+        env.cloud.reused_without_protection.clear()
         backup_file.restore(env, self.file)
         self.was_restored = True
         self.reused = {
@@ -184,19 +184,17 @@ class RestoredManagementCluster(ManagementCluster):
             # Without Nodes, only a destroy compares the names.
             if (obj := env.object_of(ref)) is not None and (ref == MACHINE_REF or is_deleting(obj))
         }
-        self.end_unprotected_reuse()
+        self.record_unprotected_reuse()
         actions.request_run(env, MACHINE_REF, "refresh", str(env.cloud.next_number()))
         self.run_normally(MACHINE_REF, all_objects=True, seconds=seconds)
 
     @invariant()
-    def end_unprotected_reuse(self) -> None:
-        """End the reuse once a state may reach an object in another way: by adoption, or by another kind of restore."""
+    def record_unprotected_reuse(self) -> None:
+        """Record that a state may reach an object in another way: by adoption, or by another kind of restore."""
         cloud = self.env.cloud
         for (ref, uid), ids in self.reused.items():
             if uid_of(self.env.object_of(ref) or {}) != uid or ref in cloud.requested_restores:
-                if cloud.reused_ids & ids:
-                    cloud.excuse(KnownIssue.ID_REUSED_BEFORE_RESTORE, ref.name)
-                cloud.reused_ids -= ids
+                cloud.reused_without_protection |= ids
 
     def teardown(self) -> None:
         if sys.exc_info()[0] is None and not self.was_restored:
