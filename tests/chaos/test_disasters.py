@@ -74,6 +74,15 @@ def test_replacement_during_a_pause_does_not_hide_the_next_one(env: CheckedEnvir
     assert env.has_finalizer(CLUSTER_REF)
 
 
+def test_replacement_after_a_restore_without_the_status_keeps_the_finalizer(
+    env: CheckedEnvironment, ref: ObjectRef
+) -> None:
+    starting_points.reset(env, starting_points.all_ready)
+    actions.restore_backup(env, ref, RestoreOptions(Tool.KUBECTL, status=False))
+    actions.replace_with_manifest(env, ref, owner_returns=False)
+    assert env.has_finalizer(ref)
+
+
 @pytest.mark.parametrize("kind", get_args(actions.OwnerKind))
 def test_restore_with_an_old_owner_destroys_nothing(env: CheckedEnvironment, kind: actions.OwnerKind) -> None:
     starting_points.reset(env, starting_points.all_ready)

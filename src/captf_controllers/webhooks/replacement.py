@@ -41,9 +41,13 @@ def check_replacement(kind: str, new: Object, old: Object | None) -> list[Violat
 
 
 def _only_records(obj: Object) -> list[str]:
-    """Return the object's annotations that the manager could not write again. Two of them need a readable state."""
-    previous = read_previous(Owner.of(obj), status_of(obj, WorkspaceStatus))
-    keys = (*WITHOUT_COPY, START_FRESH, ACCEPT_STATE) if previous.state_held else WITHOUT_COPY
+    """Return the object's annotations that the manager could not write again. Two of them need a readable state.
+
+    After a restore or a move, the status is empty until the owner is verified, so it does not show such a state.
+    """
+    status = status_of(obj, WorkspaceStatus)
+    may_lack_state = not status.state_secret_suffix or read_previous(Owner.of(obj), status).state_held
+    keys = (*WITHOUT_COPY, START_FRESH, ACCEPT_STATE) if may_lack_state else WITHOUT_COPY
     return [key for key in keys if key in annotations_of(obj)]
 
 

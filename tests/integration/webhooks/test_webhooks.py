@@ -712,9 +712,11 @@ ADDED_METADATA: dict[str, Object] = {
 def create_managed(admission: AdmissionEnvironment, kind: Kind, added: str) -> Object:
     metadata = ADDED_METADATA[added]
     annotations = metadata.get("annotations", {}) | {BLOCK_MOVE: ""}
-    return admission.create(
+    obj = admission.create(
         kind, spec(), finalizers=[finalizer_of(kind.kind)], **metadata | {"annotations": annotations}
     )
+    admission.patch(obj, status={"stateSecretSuffix": "suffix"})
+    return obj
 
 
 def replace_with_manifest(admission: AdmissionEnvironment, obj: Object) -> None:
