@@ -9,14 +9,19 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence, Set
 
 from captf_controllers.advice.messages import NAMES_SHOWN
+from captf_controllers.api.storage_keys import INSTANCE_HASH
 from captf_controllers.json_paths import text_at
 from captf_controllers.text import join_first
-from captf_runtime.objects import Object, is_deleting, name_of
+from captf_runtime.objects import Object, annotations_of, is_deleting, name_of
 
 
 def instance_keys(machine: Object) -> set[str]:
-    """Return the values that identify a machine's instance: its provider ID, and the hash of the VM in its state."""
-    return {text_at(machine, "spec", "providerID"), text_at(machine, "status", "instanceHash")} - {""}
+    """Return the values that identify a machine's instance: its provider ID, and the hash of the VM in its state.
+
+    After a move or a restore, only the annotation has the hash until the machine is unpaused and reconciled.
+    """
+    vm_hash = text_at(machine, "status", "instanceHash") or annotations_of(machine).get(INSTANCE_HASH, "")
+    return {text_at(machine, "spec", "providerID"), vm_hash} - {""}
 
 
 def machines_sharing_instance(name: str, keys: Set[str], candidates: Iterable[Object]) -> list[str]:

@@ -55,7 +55,7 @@ class Publication:
     #: The changed fields of the spec as JSON, and the whole spec with these changes if there are any.
     spec_fields: Object = field(default_factory=dict)
     spec: WorkspaceSpec | None = None
-    annotations: dict[str, str] = field(default_factory=dict)
+    annotations: dict[str, str | None] = field(default_factory=dict)
     events: list[EventSpec] = field(default_factory=list)
 
 

@@ -126,3 +126,18 @@ def test_missing_vm_ends_the_hold_only_if_the_states_have_different_vms(
     write_state(case, case.name, own, missing)
     case.settle()
     assert (case.jobs("destroy") == []) == held
+
+
+@pytest.mark.parametrize("missing", ["", VM])
+def test_destroy_is_held_while_the_other_machine_has_no_status_after_a_restore(
+    case: Case, missing: str
+) -> None:
+    harness = case.harness
+    write_state(case, "twin", {})
+    harness.settle(case.kind, "twin")
+    for provider_id in (None, "captf://twin"):
+        harness.patch(case.kind, "twin", {"spec": {"providerID": provider_id}})
+    harness.client.patch(TERRAFORM_MACHINE, "twin", {"status": None}, TEAM, subresource="status")
+    write_state(case, case.name, {}, missing)
+    case.settle()
+    assert case.jobs("destroy") == []
