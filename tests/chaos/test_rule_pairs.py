@@ -17,7 +17,7 @@ from tests.chaos.test_data_disks import (
     move_without_node_ref,
     with_checked_machines,
 )
-from tests.chaos.test_host_maintenance import REFRESH_SECONDS, servers
+from tests.chaos.test_host_maintenance import REFRESH_SECONDS, migrate, servers, stop
 from tests.chaos.test_notes import add_machine_with_address, leave_running, migrate_offline
 from tests.chaos.test_overlapping_faults import power_on
 from tests.chaos.test_workflows import delete_cluster
@@ -168,6 +168,37 @@ def test_destroy_of_a_retained_state_notes_a_missed_vm(
     destroy_retained(fleet, ref, tmp_path)
     fleet.wait_until_destroyed(ref, within=1800)
     assert (noted_ids(env.stored(SECRET)), len(env.stored(IP_ADDRESS_CLAIM))) == ({server}, 1)
+
+
+@pytest.mark.parametrize(
+    ("successor", "event", "end"),
+    [("command", "rotation", "is deleted by hand"), ("machine", "restore", "moves back")],
+)
+def test_destroy_of_a_retained_state_waits_for_a_moved_vm(
+    module_env: CheckedEnvironment, tmp_path: Path, successor: str, event: str, end: str
+) -> None:
+    env = module_env
+    fleet = Fleet(env, WITH_MACS, size=2)
+    ref = fleet.machines[0]
+    migrate(fleet, ref)
+    stop(fleet, ref)
+    retain(fleet, ref)
+    env.cloud.nodes.discard(ref)
+    disturb(fleet, ref, event)
+    if successor == "command":
+        destroy_retained(fleet, ref, tmp_path)
+    else:
+        actions.create(env, ref, adopt=True)
+        fleet.run(120)
+        fleet.delete_machine(ref)
+    fleet.run(300)
+    assert "moved to another host" in env.condition(*ref, "ApplyJobSucceeded")["message"]
+    if end == "moves back":
+        env.cloud.migrated.clear()
+    else:
+        actions.delete_by_hand(env, ref, "server")
+        actions.confirm_destroy(env, ref, allow_missing=True)
+    fleet.wait_until_destroyed(ref)
 
 
 @pytest.mark.parametrize("event", ["replace", "restore"])

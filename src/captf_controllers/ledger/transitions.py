@@ -179,6 +179,23 @@ def missing_changed(ledger: Ledger, missing: MissingRecord) -> Ledger:
     return with_marks(ledger, missing=missing.encode())
 
 
+def machine_retained(ledger: Ledger) -> Ledger:
+    """Copy the record of a moved VM to the durable inputs, which Retain keeps.
+
+    Cluster API deletes the Node with the Machine, so the machine that adopts the state cannot observe the move again.
+    """
+    record = ledger.missing.encode() if ledger.missing.has_moved else None
+    return with_durable(ledger, retained_losses=record or "")
+
+
+def retained_losses_adopted(ledger: Ledger) -> Ledger:
+    """Give a machine that is about to adopt a state the record of `machine_retained`."""
+    if ledger.durable is None or ledger.missing.has_moved:
+        return ledger
+    retained = MissingRecord.parse(ledger.durable.retained_losses, ledger.owner.suffix)
+    return missing_changed(ledger, retained) if retained.has_moved else ledger
+
+
 def restored_state_compared(ledger: Ledger, now: datetime) -> Ledger:
     """Record that a Job has read the resources of a state from a backup.
 
