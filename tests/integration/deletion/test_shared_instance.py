@@ -14,6 +14,7 @@ from tests.support.vm_states import VM, VOLUME, vm_state, write_vm_state
 
 from captf_controllers.api.annotations import DELETE_FOR_MOVE
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
+from captf_controllers.api.storage_keys import INSTANCE_HASH
 from captf_controllers.runner.plan.summary import MISSING_OUTPUT
 
 MAC = "02:00:00:00:00:01"
@@ -141,3 +142,20 @@ def test_destroy_is_held_while_the_other_machine_has_no_status_after_a_restore(
     write_state(case, case.name, {}, missing)
     case.settle()
     assert case.jobs("destroy") == []
+
+
+def test_copied_manifest_does_not_hold_the_destroy_of_its_original(machine_case: Case) -> None:
+    case, harness = machine_case, machine_case.harness
+    case.provision()
+    write_state(case, case.name, {})
+    case.settle()
+    copied = harness.get(case.kind, case.name)["metadata"]["annotations"]
+    assert INSTANCE_HASH in copied
+    harness.add(case.kind, "copy")
+    harness.patch(case.kind, "copy", {"metadata": {"annotations": copied}})
+    harness.settle(case.kind, "copy")
+    harness.restart()
+    harness.env = replace(harness.env, same_instance=lambda *_: [case.name, "copy"])
+    case.delete()
+    case.settle()
+    assert len(case.jobs("destroy")) == 1
