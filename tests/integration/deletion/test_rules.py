@@ -302,6 +302,19 @@ def test_stale_cache_leaves_conditions_and_condition_facts_consistent(machine_ca
     assert [one for one in machine_case.status["conditionFacts"] if one["type"] != "StateReadable"] == facts
 
 
+def test_stale_cache_does_not_hide_a_status_whose_write_has_failed_after_its_commit(
+    machine_case: Case,
+) -> None:
+    case = machine_case
+    case.provision()
+    status_patch = Match(verb="patch", resource="terraformmachines", subresource="status")
+    case.harness.server.faults.add(status_patch, internal_error(after_commit=True), times=1)
+    run_steps(case, inject.stale_cached_object, do.pause_cluster, reconcile.raises(), do.unpause_cluster)
+    assert case.status_and_reason("Paused") == "True/Paused"
+    case.reconcile()
+    assert case.status_and_reason("Paused") == "False/NotPaused"
+
+
 # Messages after a failed destroy
 
 
