@@ -315,6 +315,17 @@ def test_stale_cache_does_not_hide_a_status_whose_write_has_failed_after_its_com
     assert case.status_and_reason("Paused") == "False/NotPaused"
 
 
+def test_reconcile_after_a_failed_write_uses_the_cache_if_the_read_is_rejected(machine_case: Case) -> None:
+    case = machine_case
+    case.provision()
+    faults = case.harness.server.faults
+    faults.add(Match(verb="patch", subresource="status"), internal_error(), times=1)
+    run_steps(case, do.pause_cluster, reconcile.raises(), do.unpause_cluster)
+    faults.add(Match(verb="get", resource="terraformmachines"), forbidden(), times=1)
+    case.reconcile()
+    assert case.status_and_reason("Paused") == "False/NotPaused"
+
+
 # Messages after a failed destroy
 
 
