@@ -80,10 +80,8 @@ class MemberPool:
             self.client.patch(MACHINE, name, {"metadata": {"ownerReferences": [self._owner()]}}, TEAM)
         self.harness.patch(POOL, NAME, {"metadata": {"annotations": {PAUSED: None}}})
 
-    def retain_and_adopt(self) -> None:
-        """Retain the pool, delete its members and their Machines, and create a pool that adopts the state."""
-        spec = self.harness.get(POOL, NAME)["spec"]
-        template = self.harness.reader.get(MACHINE_POOL, NAME, TEAM)["spec"]
+    def retain(self) -> None:
+        """Retain the pool, and delete its members and their Machines."""
         self.edit(deletionPolicy="Retain")
         self.harness.delete(POOL, NAME)
         self.settle()
@@ -92,6 +90,12 @@ class MemberPool:
             release_member(self.client, self.harness.cache, member)
             self.delete(MACHINE, name)
             self.remove_machine(name)
+
+    def retain_and_adopt(self) -> None:
+        """Retain the pool, and create a pool that adopts the state."""
+        spec = self.harness.get(POOL, NAME)["spec"]
+        template = self.harness.reader.get(MACHINE_POOL, NAME, TEAM)["spec"]
+        self.retain()
 
         kept = ("machinePoolMachines", "rolloutStrategy", "variables")
         self.harness.add(

@@ -494,14 +494,7 @@ def test_retained_pool_drains_nothing_and_is_adopted_with_its_members(pool: Memb
 def test_adopted_members_outlast_the_startup_timeout_until_their_nodes_return(pool: MemberPool) -> None:
     """Cluster API deletes the Nodes with the Machines, and a running kubelet does not register again."""
     restarted, waiting = before = sorted(pool.instances())
-    pool.edit(deletionPolicy="Retain")
-    pool.harness.delete(POOL, NAME)
-    pool.settle()
-    pool.harness.step()
-    for name, member in pool.members().items():
-        release_member(pool.client, pool.harness.cache, member)
-        pool.delete(MACHINE, name)
-        pool.remove_machine(name)
+    pool.retain()
     pool.harness.add(POOL, NAME, machinePoolMachines=True, adoptRetainedState=True)
     pool.change(replicas=2, template={"spec": {"version": "v1.33.0"}})
     pool.settle()
