@@ -30,8 +30,9 @@ from tests.support.steps import (
 )
 
 from captf_controllers.api import labels, names
+from captf_runtime.client.errors import ServiceUnavailable
 from captf_runtime.objects import JOB, SECRET, Object, format_time, labels_of, name_of, owner_references
-from captf_runtime.testing.faults import Action, Match, forbidden, internal_error
+from captf_runtime.testing.faults import Action, Match, forbidden, internal_error, unavailable
 
 FOREGROUND = "foregroundDeletion"
 
@@ -322,6 +323,26 @@ def test_reconcile_after_a_failed_write_uses_the_cache_if_the_read_is_rejected(m
     faults.add(Match(verb="patch", subresource="status"), internal_error(), times=1)
     run_steps(case, do.pause_cluster, reconcile.raises(), do.unpause_cluster)
     faults.add(Match(verb="get", resource="terraformmachines"), forbidden(), times=1)
+    case.reconcile()
+    assert case.status_and_reason("Paused") == "False/NotPaused"
+
+
+@pytest.mark.parametrize("write_fails", [True, False])
+def test_stale_cache_is_not_used_after_an_outage_of_the_api_server(
+    machine_case: Case, write_fails: bool
+) -> None:
+    case, faults = machine_case, machine_case.harness.server.faults
+    case.provision()
+    case.harness.cache.lag({case.kind: 600})
+    if write_fails:
+        faults.add(Match(verb="patch", subresource="status"), internal_error(after_commit=True), times=1)
+    run_steps(
+        case, do.pause_cluster, reconcile.raises() if write_fails else do.reconcile_once, do.unpause_cluster
+    )
+    outage = faults.add(Match(verb="get", resource="terraformmachines"), unavailable())
+    with pytest.raises(ServiceUnavailable):
+        case.reconcile()
+    outage.remove()
     case.reconcile()
     assert case.status_and_reason("Paused") == "False/NotPaused"
 
