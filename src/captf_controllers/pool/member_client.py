@@ -16,6 +16,7 @@ from captf_controllers.api.references import pool_member_of
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.json_paths import at
 from captf_controllers.metrics import Metrics
+from captf_controllers.migrations.member_annotations import converted_annotations
 from captf_controllers.observe.config import Remediation
 from captf_controllers.pool.machines import deletion_timeouts
 from captf_controllers.pool.member_status import desired_status, ready_condition
@@ -127,9 +128,10 @@ class MemberClient:
         # Other code may report the provider ID in another format, which would match no Node.
         if view.instance is not None and not (view.spec.provider_id and view.pool.uses_fallback_image):
             spec["providerID"] = view.instance.provider_id
-        if storage_keys.AWAITS_NODE in annotations_of(obj) and not view.awaits_node:
-            metadata["annotations"] = dict(annotations_of(obj))
-            del metadata["annotations"][storage_keys.AWAITS_NODE]
+        annotations = converted_annotations(annotations_of(obj))
+        if storage_keys.AWAITS_NODE in annotations and not view.awaits_node:
+            del annotations[storage_keys.AWAITS_NODE]
+            metadata["annotations"] = annotations
         if keys.CONFIRM_NO_RESOURCES in annotations_of(obj) and not view.unanswered_job:
             # A later Job may get the name of the confirmed one.
             used = (keys.CONFIRM_NO_RESOURCES, storage_keys.UNANSWERED_JOB)

@@ -20,6 +20,7 @@ import msgspec
 from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import kind_short
 from captf_controllers.api.owner import Owner
+from captf_controllers.migrations.notes import EARLIER_DATA_KEY, converted_note
 from captf_controllers.runner.plan.missing import resource_id
 from captf_controllers.state.descriptions import Resources, managed_resources
 from captf_controllers.state.missing import Missing
@@ -140,7 +141,8 @@ def notes_of(client: Verbs, owner: Owner) -> list[Object]:
 def read_note(secret: Object) -> Note | None:
     """Return the content of a note, or None if it is malformed."""
     with suppress(msgspec.DecodeError, UnicodeError, RecursionError):
-        return msgspec.json.decode(data_of(secret, _DATA_KEY), type=Note)
+        content = data_of(secret, _DATA_KEY) or converted_note(data_of(secret, EARLIER_DATA_KEY))
+        return msgspec.json.decode(content, type=Note)
     return None
 
 
