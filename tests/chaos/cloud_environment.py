@@ -8,6 +8,8 @@ import json
 import zlib
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import cached_property
 from typing import Any
 from unittest import mock
 
@@ -25,10 +27,13 @@ from captf_controllers.api.kinds import (
     MACHINE,
     OWNER_KINDS,
     TERRAFORM_CLUSTER_IDENTITY,
+    TERRAFORM_MACHINE,
     TERRAFORM_MACHINE_POOL_MACHINE,
 )
 from captf_controllers.api.labels import CLUSTER_NAME, OP, OWNER_KIND, OWNER_NAME
+from captf_controllers.controllers.watches import DependencyIndex
 from captf_controllers.json_paths import at
+from captf_controllers.reconcile.environment import Environment
 from captf_controllers.state.protection import discard
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import (
@@ -89,6 +94,11 @@ class CloudEnvironment(Harness):
         self._saved_clouds: dict[str, Cloud] = {}
         self._states: dict[ObjectRef, tuple[int, StoredState]] = {}
         self.runner = SimulatedRunner(self)
+
+    @cached_property
+    def env(self) -> Environment:
+        """Finds shared instances as `manager.wiring` does. In a plain `Harness`, all machines have one provider ID."""
+        return replace(super().env, same_instance=DependencyIndex(self.cache, TERRAFORM_MACHINE).by_instance)
 
     def start_from(self, name: str, build: Callable[[], object]) -> None:
         """Reset the API server and the cloud to what `build` creates in an empty environment. Cached by name."""

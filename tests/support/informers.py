@@ -10,6 +10,7 @@ from tests.support.fake_server import ValidatingApiServer
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.cache.reads import Read, Versions, versions_of
 from captf_controllers.capi.node_health import trim_machine
+from captf_controllers.controllers.watches import DEPENDENCY_INDEX, DependencyIndex
 from captf_controllers.ipam import sharing
 from captf_controllers.webhooks.machine_index import MACHINE_INDEXES
 from captf_runtime.cache.stored import Form, Header, store_object
@@ -98,7 +99,8 @@ class LaggingCache:
         found = self._find(kind, namespace, "", label_selector)
         if index is not None:
             name, value = index
-            found = [obj for obj in found if value in _INDEXES[name](obj)]
+            values = DependencyIndex(self, kind).index_values if name == DEPENDENCY_INDEX else _INDEXES[name]
+            found = [obj for obj in found if value in values(obj)]
         return [store_object(obj, Form(kind)).header for obj in found]
 
     def wait_for(self, kind: Kind, key: ObjectKey, resource_version: str, timeout: float) -> bool:

@@ -9,29 +9,22 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence, Set
 
 from captf_controllers.advice.messages import NAMES_SHOWN
-from captf_controllers.api.kinds import TERRAFORM_MACHINE
-from captf_controllers.api.names import state_suffix
-from captf_controllers.api.storage_keys import INSTANCE_HASH
 from captf_controllers.json_paths import text_at
+from captf_controllers.observe.instance_hash import published_hash
 from captf_controllers.text import join_first
-from captf_runtime.objects import Object, annotations_of, is_deleting, name_of, namespace_of
+from captf_runtime.objects import Object, is_deleting, name_of
 
 
-def instance_keys(machine: Object) -> set[str]:
+def instance_keys(machine: Object, vm_hash: str | None = None) -> set[str]:
     """Return the values that identify a machine's instance: its provider ID, and the hash of the VM in its state.
 
-    After a move or a restore, only the annotation has the hash until the machine is unpaused and reconciled.
+    Args:
+        vm_hash: the hash from the machine's state, if the caller has read that. The default is the published hash,
+            which is missing after a failed first apply.
     """
-    vm_hash = text_at(machine, "status", "instanceHash") or _annotated_hash(machine)
+    if vm_hash is None:
+        vm_hash = published_hash(machine)
     return {text_at(machine, "spec", "providerID"), vm_hash} - {""}
-
-
-def _annotated_hash(machine: Object) -> str:
-    """Return the hash in the machine's annotation, or "" if that was copied from another machine's manifest."""
-    suffix, _, vm_hash = annotations_of(machine).get(INSTANCE_HASH, "").partition("/")
-    if vm_hash and suffix == state_suffix(namespace_of(machine), TERRAFORM_MACHINE.kind, name_of(machine)):
-        return vm_hash
-    return ""
 
 
 def machines_sharing_instance(name: str, keys: Set[str], candidates: Iterable[Object]) -> list[str]:

@@ -8,11 +8,10 @@ from contextlib import suppress
 
 from captf_controllers import delays
 from captf_controllers.advice.messages import NAMES_SHOWN
-from captf_controllers.advice.shared_instance import machines_sharing_instance
+from captf_controllers.advice.shared_instance import instance_keys, machines_sharing_instance
 from captf_controllers.api import causes, reasons
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.jobs.blocker import Blocker
-from captf_controllers.json_paths import text_at
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.runner.plan.provider_table import is_vm, may_be_vm
@@ -25,14 +24,6 @@ from captf_runtime.objects import Object, name_of, namespace_of
 #: The most machines with the same instance that one reconcile reads. If a module has a constant provider ID, each
 #: machine would otherwise read all others.
 _MAX_SHARING_MACHINES = 10
-
-
-def own_instance_keys(evidence: Evidence) -> set[str]:
-    """Return the machine's `instance_keys`, with the hash from its state.
-
-    The stored status lacks the hash after a failed apply, and in the first reconcile after a move.
-    """
-    return {text_at(evidence.obj, "spec", "providerID"), _vm_hash(evidence)} - {""}
 
 
 def find_sharing_machines(env: Environment, machine: Object, keys: Set[str]) -> list[str]:
@@ -54,9 +45,9 @@ def hold_shared_instance(env: Environment, evidence: Evidence, health: str) -> B
     """
     if evidence.destroy_confirmed:
         return None
-    vm_hash = _vm_hash(evidence)
+    vm_hash = evidence.state.vm_hash if evidence.state else ""
     is_lost = health == reasons.INSTANCE_TERMINATED or _is_vm_missing(evidence)
-    keys = {vm_hash} if vm_hash and is_lost else own_instance_keys(evidence)
+    keys = {vm_hash} if vm_hash and is_lost else instance_keys(evidence.obj, vm_hash)
     if not (others := find_sharing_machines(env, evidence.obj, keys)):
         return None
     listed = join_first(others, NAMES_SHOWN)
@@ -67,7 +58,3 @@ def hold_shared_instance(env: Environment, evidence: Evidence, health: str) -> B
 def _is_vm_missing(evidence: Evidence) -> bool:
     types = [type_in_address(address) for address in missing_in(evidence.state).addresses]
     return any(is_vm(type_) or may_be_vm(type_) for type_ in types)
-
-
-def _vm_hash(evidence: Evidence) -> str:
-    return evidence.state.vm_hash if evidence.state else ""

@@ -116,11 +116,19 @@ def check_destroy_is_not_gated(env: CloudEnvironment, reconcile: Reconcile) -> N
         keys.STATE_EDIT in annotations_of(obj),
         # For up to a minute, Cluster API may update the Node's condition.
         "A pause has just ended" in facts.condition(obj, "ApplyJobSucceeded")["message"],
+        _shares_a_resource(env, reconcile),
         _may_wait_at_the_gate(env, reconcile),
         _may_be_in_backoff(env, reconcile, obj),
     )
     assert any(causes), f"the destroy waits without a cause: {obj['status']['conditions']}"
     assert reconcile.error or reconcile.requeue, "a waiting destroy is not requeued"
+
+
+def _shares_a_resource(env: CloudEnvironment, reconcile: Reconcile) -> bool:
+    """Return whether the state of another object that is not terminating has one of this object's resources."""
+    own = set(env.state_of(reconcile.ref).ids or ())
+    live = (ref for ref in env.cloud.modules if (obj := env.object_of(ref)) and not is_deleting(obj))
+    return any(own.intersection(env.state_of(ref).ids or ()) for ref in live)
 
 
 def _may_wait_at_the_gate(env: CloudEnvironment, reconcile: Reconcile) -> bool:

@@ -18,6 +18,8 @@ from captf_controllers.api.storage_keys import INSTANCE_HASH
 from captf_controllers.runner.plan.summary import MISSING_OUTPUT
 
 MAC = "02:00:00:00:00:01"
+#: The hash that earlier managers stored for the Proxmox VM 4711 with `MAC`.
+EARLIER_HASH = "d3bcd5a49022370cea935866758363a3"
 
 
 @pytest.fixture
@@ -144,13 +146,40 @@ def test_destroy_is_held_while_the_other_machine_has_no_status_after_a_restore(
     assert case.jobs("destroy") == []
 
 
-def test_copied_manifest_does_not_hold_the_destroy_of_its_original(machine_case: Case) -> None:
+@pytest.mark.parametrize(
+    ("status", "annotation"),
+    [
+        pytest.param(f"s:{EARLIER_HASH}", None, id="status with a prefix"),
+        pytest.param(None, EARLIER_HASH, id="annotation without a suffix"),
+    ],
+)
+def test_destroy_is_held_by_the_hash_that_an_earlier_manager_has_stored(
+    case: Case, status: str | None, annotation: str | None
+) -> None:
+    harness = case.harness
+    for provider_id in (None, "captf://twin"):
+        harness.patch(case.kind, "twin", {"spec": {"providerID": provider_id}})
+    harness.patch(case.kind, "twin", {"metadata": {"annotations": {INSTANCE_HASH: annotation}}})
+    patch = {"status": {"instanceHash": status}}
+    harness.client.patch(TERRAFORM_MACHINE, "twin", patch, TEAM, subresource="status")
+    write_state(case, case.name, {"mac": MAC})
+    case.settle()
+    assert case.jobs("destroy") == []
+    assert "also belongs to TerraformMachine twin" in case.message("Deleting")
+
+
+@pytest.mark.parametrize("has_suffix", [True, False])
+def test_copied_manifest_does_not_hold_the_destroy_of_its_original(
+    machine_case: Case, has_suffix: bool
+) -> None:
     case, harness = machine_case, machine_case.harness
     case.provision()
     write_state(case, case.name, {})
     case.settle()
     copied = harness.get(case.kind, case.name)["metadata"]["annotations"]
     assert INSTANCE_HASH in copied
+    if not has_suffix:
+        copied[INSTANCE_HASH] = copied[INSTANCE_HASH].partition("/")[2]
     harness.add(case.kind, "copy")
     harness.patch(case.kind, "copy", {"metadata": {"annotations": copied}})
     harness.settle(case.kind, "copy")
