@@ -154,6 +154,15 @@ def test_malformed_annotations_are_tolerated(
     assert_reconciles_safely(harness, kind, name)
 
 
+def test_owner_reference_with_an_impossible_name_names_no_cluster(shared_environment: Harness) -> None:
+    kind = "TerraformCluster"
+    harness = reset_to_provisioned(shared_environment, kind)
+    reference = harness.get(kind, NAMES[kind])["metadata"]["ownerReferences"][0] | {"name": "a/b"}
+    change = {"ownerReferences": [reference], "labels": {"cluster.x-k8s.io/cluster-name": None}}
+    harness.patch(kind, NAMES[kind], {"metadata": change})
+    assert_reconciles_safely(harness, kind, NAMES[kind])
+
+
 @pytest.mark.parametrize("kind", sorted(KINDS))
 @pytest.mark.parametrize("key", OBJECT_KEYS)
 def test_annotation_of_maximum_length_is_tolerated(shared_environment: Harness, kind: str, key: str) -> None:

@@ -18,6 +18,7 @@ from captf_controllers.api.catalog import Is
 from captf_controllers.api.commands import kubectl
 from captf_controllers.api.kinds import CLUSTER, GROUP, OWNER_KINDS, TERRAFORM_CLUSTER
 from captf_controllers.api.labels import CLUSTER_NAME
+from captf_controllers.api.names import is_valid_object_name
 from captf_controllers.api.references import infrastructure_reference, reference_group
 from captf_controllers.status.gate import Gate
 from captf_runtime.client import Reader
@@ -48,6 +49,9 @@ class Owners:
     cluster: Object | None = None
     #: The object's TerraformCluster. For a TerraformCluster, this is the object itself.
     terraform_cluster: Object | None = None
+    #: The TerraformClusters that a machine or pool without `terraform_cluster` may belong to. A restore drops their
+    #: owner references, and a label may be left from another Cluster of the same name. They can only prevent a destroy.
+    possible_clusters: tuple[Object, ...] = ()
     has_reference: bool = False
     #: No object has the UID that the owner reference names.
     owner_gone: bool = False
@@ -91,9 +95,13 @@ def find_owners(reader: Reader, kind: Kind, obj: Object) -> Owners:
     label, expected = labels_of(obj).get(CLUSTER_NAME, ""), OWNER_KINDS[kind.kind]
     cluster = _get(reader, CLUSTER, label, namespace_of(obj)) if label else None
     is_cluster, reference = kind == TERRAFORM_CLUSTER, owner_reference(obj, expected)
+    terraform_cluster, possible_clusters = (
+        (obj, ()) if is_cluster else _infrastructure(reader, namespace_of(obj), label, cluster)
+    )
     found = partial(
         Owners,
-        terraform_cluster=obj if is_cluster else _infrastructure(reader, namespace_of(obj), label, cluster),
+        terraform_cluster=terraform_cluster,
+        possible_clusters=possible_clusters,
         has_reference=reference is not None,
         labelled_cluster=cluster,
         cluster_name=label,
@@ -113,7 +121,8 @@ def find_owners(reader: Reader, kind: Kind, obj: Object) -> Owners:
         message = f"Waiting for Cluster API to set an owner reference to a {expected.kind}"
         return found(gate=Gate("Unknown", reasons.WAITING_FOR_OWNER, message))
     owner = _get(reader, expected, reference.name, namespace_of(obj))
-    name = label or (reference.name if is_cluster else "")
+    names_cluster = is_cluster and is_valid_object_name(reference.name)
+    name = label or (reference.name if names_cluster else "")
     if owner is None or uid_of(owner) != reference.uid:
         replaced = owner is not None and not is_deleting(owner) and refers_to(owner, expected, kind, obj)
         message = f"The owning {expected.kind} {reference.name} no longer exists"
@@ -148,25 +157,39 @@ def owner_reference(obj: Object, to: Kind) -> OwnerReference | None:
     return next((one for one in owner_references(obj) if (one.group, one.kind) == (to.group, to.kind)), None)
 
 
-def _infrastructure(reader: Reader, namespace: str, label: str, cluster: Object | None) -> Object | None:
-    """Return the TerraformCluster of a machine or pool: the one of the Cluster that its label names.
+def _infrastructure(
+    reader: Reader, namespace: str, label: str, cluster: Object | None
+) -> tuple[Object | None, tuple[Object, ...]]:
+    """Return `Owners.terraform_cluster` and `Owners.possible_clusters` of a machine or pool, with at most one list.
 
-    A Cluster that was deleted by force can leave its TerraformCluster behind. That one is used if there is exactly
-    one. A rescued TerraformCluster has no owner and is matched by its label.
+    The TerraformCluster is the one of the Cluster that the label names. A Cluster that was deleted by force can leave
+    its TerraformCluster behind. That one is used if there is exactly one. A rescued TerraformCluster has no owner and
+    is matched by its label.
     """
     if cluster is not None:
         name = "" if _not_terraform(cluster) else infrastructure_reference(cluster, CLUSTER).get("name")
-        return _get(reader, TERRAFORM_CLUSTER, str(name), namespace) if name else None
+        named = _get(reader, TERRAFORM_CLUSTER, str(name), namespace) if name else None
+        return (named, ()) if named else (None, _possible_clusters(reader, namespace, label))
+    possible = _possible_clusters(reader, namespace, label)
+    orphans = [
+        one for one in possible if _refers_to_cluster(one, label) or RESCUED_FROM in annotations_of(one)
+    ]
+    return (orphans[0], ()) if len(orphans) == 1 else (None, possible)
+
+
+def _possible_clusters(reader: Reader, namespace: str, label: str) -> tuple[Object, ...]:
+    """Return the TerraformClusters that name a Cluster in their owner reference or their cluster-name label."""
     clusters: list[Object] = []
     with suppress(NotFound):  # The CRD was deleted.
         clusters = list(reader.list(TERRAFORM_CLUSTER, namespace)) if label else []
-    orphans = [
-        one
-        for one in clusters
-        if ((reference := owner_reference(one, CLUSTER)) and reference.name == label)
-        or (RESCUED_FROM in annotations_of(one) and labels_of(one).get(CLUSTER_NAME) == label)
-    ]
-    return orphans[0] if len(orphans) == 1 else None
+    return tuple(
+        one for one in clusters if _refers_to_cluster(one, label) or labels_of(one).get(CLUSTER_NAME) == label
+    )
+
+
+def _refers_to_cluster(terraform_cluster: Object, name: str) -> bool:
+    reference = owner_reference(terraform_cluster, CLUSTER)
+    return reference is not None and reference.name == name
 
 
 def _not_terraform(cluster: Object) -> Gate | None:

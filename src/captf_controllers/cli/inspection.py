@@ -68,7 +68,14 @@ class Inspection(Evidence):
         self.owners = attempt(lambda: find_owners(client, self.kind, obj)) or Owners()
         cluster = self.owners.terraform_cluster
         accepted = attempt(lambda: read_accepted(client, obj, cluster))
-        self.config = resolve_config(self.spec, self.status, cluster, drift_default=0.0, accepted=accepted)
+        self.config = resolve_config(
+            self.spec,
+            self.status,
+            cluster,
+            drift_default=0.0,
+            accepted=accepted,
+            possible_clusters=self.owners.possible_clusters,
+        )
         attempt(lambda: observer.observe_jobs(client, client, self))
         self.active = active = self.jobs.active
         self.pods = (attempt(lambda: list_pods(client, namespace, active.name)) if active else None) or ()

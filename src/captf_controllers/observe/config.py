@@ -16,7 +16,7 @@ Only the resolved deletion policy is stored, because it is needed after the Terr
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
@@ -127,11 +127,13 @@ def resolve_config(
     terraform_cluster: Object | None,
     drift_default: float,
     accepted: StoredInputs | None = None,
+    possible_clusters: Sequence[Object] = (),
 ) -> EffectiveConfig:
     """Return the effective configuration of an object. `terraform_cluster` is None if the object has none.
 
     Args:
         accepted: the result of `read_accepted`.
+        possible_clusters: `Owners.possible_clusters`. A machine or pool inherits only Retain from them.
     """
     if isinstance(spec, TerraformClusterSpec):
         return _cluster_config(spec, drift_default)
@@ -140,6 +142,9 @@ def resolve_config(
     if cluster is not None and accepted is not None:
         cluster = _as_accepted(cluster, accepted)
     shared = _shared_config(spec, status, cluster, drift_default)
+    possible_policies = [inherited_policy(spec_of(one, TerraformClusterSpec)) for one in possible_clusters]
+    if spec.deletion_policy is None and "Retain" in possible_policies:
+        shared = replace(shared, deletion_policy="Retain", remember_policy=True)
     if isinstance(spec, TerraformMachineSpec):
         return _machine_config(shared, spec, cluster)
     return _pool_config(shared, spec, cluster, drift_default)

@@ -9,7 +9,12 @@ from tests.support.environment import IDENTITY, OPERATOR
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, ledger_keys, names
-from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL
+from captf_controllers.api.kinds import (
+    CLUSTER,
+    TERRAFORM_CLUSTER_IDENTITY,
+    TERRAFORM_MACHINE,
+    TERRAFORM_MACHINE_POOL,
+)
 from captf_runtime.objects import (
     LEASE,
     SECRET,
@@ -52,11 +57,15 @@ def deletion_policy(env: CloudEnvironment, obj: Object) -> str:
     """Return the object's own policy, or else the one that it inherits or has last inherited."""
     sources = [obj["spec"].get("deletionPolicy")]
     if obj["kind"] != CLUSTER_REF.kind:
+        recorded = obj.get("status", {}).get("effectiveDeletionPolicy")
         if cluster := env.object_of(CLUSTER_REF):
+            is_in_doubt = not env.stored(CLUSTER) and not owner_references(cluster)
+            if is_in_doubt and recorded == "Retain":
+                sources.append(recorded)
             sources.append(cluster["spec"].get("defaults", {}).get("deletionPolicy"))
             sources.append(cluster["spec"].get("deletionPolicy"))
         else:
-            sources.append(obj.get("status", {}).get("effectiveDeletionPolicy"))
+            sources.append(recorded)
     return next(filter(None, sources), "Destroy")
 
 

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pytest
+from tests.integration.deletion.test_retain_and_adopt import RESTORED_WITHOUT_CLUSTER
 from tests.integration.deletion.test_retain_in_terminating_namespace import OTHER, delete_namespace
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM, Harness
+from tests.support.steps import run_steps
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.annotations import DELETE_FOR_MOVE
@@ -111,3 +113,13 @@ def test_rescue_inspects_each_object_once(captf: CommandLine, machine_case: Case
     assert captf.run("rescue", TEAM, "--to", OTHER, "--yes").code == 0
     # Each inspection lists the Jobs of its object: here a machine and its cluster.
     assert len(machine_case.harness.server.requests.select(verb="list", resource="jobs")) == 2
+
+
+def test_inspection_without_a_cluster_lists_terraform_clusters_once(
+    captf: CommandLine, member_case: Case
+) -> None:
+    member_case.provision()
+    run_steps(member_case, RESTORED_WITHOUT_CLUSTER)
+    member_case.harness.forget_requests()
+    captf.why(member_case)
+    assert len(member_case.harness.server.requests.select(verb="list", resource="terraformclusters")) == 1

@@ -35,7 +35,7 @@ from tests.support.steps import (
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.annotations import REMEDIATION_REQUESTED, SKIP_REMEDIATION
-from captf_controllers.api.kinds import MACHINE
+from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER
 from captf_runtime.client.errors import ApiError, Invalid
 from captf_runtime.objects import SECRET, annotations_of, finalizers_of, labels_of, owner_references
 from captf_runtime.testing.faults import Match, error, internal_error
@@ -178,6 +178,72 @@ def test_inherited_policy_is_kept_after_the_cluster_is_deleted(
     CaseNamedProd(member_case.harness, "TerraformCluster").spec(deletionPolicy=policy)
     run_steps(member_case, scenario)
     assert member_case.status["effectiveDeletionPolicy"] == (policy or "Destroy")
+
+
+def drop_owner_of_cluster(case: Case) -> None:
+    """Leave the TerraformCluster as a restore does: with its label, but without an owner reference."""
+    metadata = {"ownerReferences": None, "labels": {labels.CLUSTER_NAME: "prod"}}
+    case.harness.patch("TerraformCluster", "prod", {"metadata": metadata})
+
+
+def add_cluster_with_the_same_label(case: Case) -> None:
+    cluster = case.harness.get("TerraformCluster", "prod")
+    metadata = {"name": "earlier", "labels": {labels.CLUSTER_NAME: "prod"}}
+    earlier = {key: cluster[key] for key in ("apiVersion", "kind", "spec")} | {"metadata": metadata}
+    case.harness.client.create(TERRAFORM_CLUSTER, earlier, TEAM)
+
+
+def drop_infrastructure_reference(case: Case) -> None:
+    case.harness.client.patch(CLUSTER, "prod", {"spec": {"infrastructureRef": None}}, TEAM)
+
+
+RESTORED_WITHOUT_CLUSTER = Scenario(do.delete_cluster, drop_owner_of_cluster)
+
+
+@pytest.mark.parametrize(
+    "doubt",
+    [
+        RESTORED_WITHOUT_CLUSTER,
+        Scenario(RESTORED_WITHOUT_CLUSTER, add_cluster_with_the_same_label),
+        Scenario(do.delete_cluster, add_cluster_with_the_same_label),
+        drop_infrastructure_reference,
+    ],
+)
+@pytest.mark.parametrize(
+    ("own", "of_cluster", "end"),
+    [
+        (None, "Retain", reconcile.retains),
+        (None, None, reconcile.starts("destroy")),
+        ("Destroy", "Retain", reconcile.starts("destroy")),
+    ],
+)
+def test_retain_is_inherited_from_any_possible_cluster(
+    member_case: Case, doubt: Step, own: str | None, of_cluster: str | None, end: Step
+) -> None:
+    member_case.provision()
+    member_case.spec(deletionPolicy=own)
+    run_steps(member_case, doubt)
+    CaseNamedProd(member_case.harness, "TerraformCluster").spec(deletionPolicy=of_cluster)
+    run_steps(member_case, do.delete, end)
+
+
+def test_possible_cluster_does_not_replace_an_inherited_retain(member_case: Case) -> None:
+    """The TerraformCluster may come from a backup that is older than the policy."""
+    cluster = CaseNamedProd(member_case.harness, "TerraformCluster")
+    member_case.provision()
+    cluster.spec(deletionPolicy="Retain")
+    member_case.settle()
+    run_steps(member_case, RESTORED_WITHOUT_CLUSTER)
+    cluster.spec(deletionPolicy="Destroy")
+    run_steps(member_case, do.delete, reconcile.retains)
+
+
+def test_retain_set_on_a_possible_cluster_during_the_reconcile_is_inherited(member_case: Case) -> None:
+    case, cluster = member_case, CaseNamedProd(member_case.harness, "TerraformCluster")
+    case.provision()
+    run_steps(case, RESTORED_WITHOUT_CLUSTER)
+    case.harness.write_watch.watch(lambda write: write == 1 and run_steps(cluster, do.set_retain_policy))
+    run_steps(case, do.delete, reconcile.requeues(delays.LAG), reconcile.retains)
 
 
 # The effects of Retain
