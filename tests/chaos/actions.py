@@ -37,6 +37,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_PLAN,
 )
 from captf_controllers.api.workspace import RequestType
+from captf_controllers.json_paths import at
 from captf_runtime.client.errors import AlreadyExists, Forbidden, InternalError, Invalid, NotFound
 from captf_runtime.objects import (
     CUSTOM_RESOURCE_DEFINITION,
@@ -736,6 +737,9 @@ def restore_backup(env: CheckedEnvironment, ref: ObjectRef, options: RestoreOpti
     known = env.backup.changing if is_etcd else env.backup.runs
     cloud.record_restore(known, lost=[other for other in cloud.modules if env.object_of(other) is None])
     cloud.requested_restores = set(env.backup.requested_restores)
+    for obj in filter(None, map(env.object_of, cloud.modules)):
+        if at(obj, "status", "activeJob", "operation") == "destroy":
+            cloud.requested_deletions.add(uid_of(obj))  # The requested destroy had begun before the backup.
     collect_garbage(env, ref)
 
 

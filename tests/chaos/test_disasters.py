@@ -16,7 +16,7 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.invariants import VARIABLE_MARKER
 from tests.support.cluster_backup import RestoreOptions, Tool
-from tests.support.environment import KINDS
+from tests.support.environment import KINDS, Outcome
 
 from captf_controllers.api import names
 from captf_runtime import log
@@ -247,6 +247,27 @@ def test_restore_with_old_owner_uids_destroys_nothing(env: CheckedEnvironment) -
     run_normally(env)
     assert set(env.cloud.existing) == resources
     assert all(map(env.has_finalizer, ALL_REFS))
+
+
+def test_kubectl_restore_ends_a_deletion_and_destroys_nothing(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.all_deleting)
+    resources = set(env.cloud.existing)
+    actions.restore_backup(env, CLUSTER_REF, RestoreOptions(Tool.KUBECTL))
+    run_normally(env)
+    assert set(env.cloud.existing) == resources
+    assert all(map(env.has_finalizer, ALL_REFS))
+
+
+@pytest.mark.parametrize("outcome", ["failed", "succeeded"])
+@pytest.mark.parametrize("status", [False, True])
+def test_kubectl_restore_of_a_destroyed_machine_creates_nothing(
+    env: CheckedEnvironment, outcome: Outcome, status: bool
+) -> None:
+    starting_points.reset(env, starting_points.all_deleting)
+    actions.finish_job(env, MACHINE_REF, outcome, "recorded")
+    actions.restore_backup(env, CLUSTER_REF, RestoreOptions(Tool.KUBECTL, status=status, jobs=True))
+    run_normally(env)
+    assert not env.cloud.tracked(MACHINE_REF)
 
 
 def test_restore_without_owner_references_regains_them(env: CheckedEnvironment) -> None:

@@ -401,6 +401,9 @@ class ManagementCluster(RuleBasedStateMachine):
                 self._complete_deletion(ref, try_abandon=uid_of(obj) >= "8")
                 if env.object_of(ref) is not None:
                     env.server.step()  # Only the garbage collector removes the finalizer `foregroundDeletion`.
+        if env.late_secrets.items:
+            actions.restore_late_secrets(env, CLUSTER_REF)
+            env.check_invariants()
         deletion_events.sweep(env, CLUSTER_REF)
         assert_no_secret(env.scrape(), "the metrics")
 

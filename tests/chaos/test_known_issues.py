@@ -65,12 +65,9 @@ def test_abandon_is_no_excuse(env: CheckedEnvironment) -> None:
     assert (len(env.cloud.waived), env.cloud.excused) == (1, set())
 
 
-@pytest.mark.parametrize("tool", [Tool.VELERO, Tool.KUBECTL])
-def test_object_that_a_restore_skips_is_excused_only_without_its_state(
-    env: CheckedEnvironment, tool: Tool
-) -> None:
+def test_object_that_a_restore_skips_is_excused_only_without_its_state(env: CheckedEnvironment) -> None:
     starting_points.reset(env, starting_points.all_deleting)
-    actions.restore_backup(env, MACHINE_REF, RestoreOptions(tool))
+    actions.restore_backup(env, MACHINE_REF, RestoreOptions(Tool.VELERO))
     assert env.object_of(MACHINE_REF) is None
     env.checked_reconcile(MACHINE_REF)
     deletion_events.sweep(env, MACHINE_REF)
@@ -80,6 +77,25 @@ def test_object_that_a_restore_skips_is_excused_only_without_its_state(
     actions.delete_secrets(env, MACHINE_REF, "state")
     env.check_invariants()
     assert env.cloud.excused == {(KnownIssue.NOT_IN_BACKUP, MACHINE_REF.name)}
+
+
+def test_state_that_arrives_late_is_no_harm(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.all_deleting)
+    actions.restore_backup(env, MACHINE_REF, RestoreOptions(Tool.VELERO, secrets=False))
+    env.check_invariants()
+    actions.restore_late_secrets(env, MACHINE_REF)
+    env.check_invariants()
+    assert not env.cloud.excused
+
+
+def test_state_of_a_skipped_object_must_be_reported(
+    env: CheckedEnvironment, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    starting_points.reset(env, starting_points.all_deleting)
+    actions.restore_backup(env, MACHINE_REF, RestoreOptions(Tool.VELERO))
+    monkeypatch.setattr("captf_controllers.cli.state_retained.find_orphaned_states", lambda *_: [])
+    with pytest.raises(AssertionError, match="nothing reports it"):
+        env.check_invariants()
 
 
 @pytest.mark.parametrize("is_protected", [False, True])

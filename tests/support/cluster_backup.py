@@ -45,6 +45,7 @@ _SERVER_FIELDS = (
     "resourceVersion",
     "creationTimestamp",
     "deletionTimestamp",
+    "deletionGracePeriodSeconds",
     "generation",
     "managedFields",
 )
@@ -160,8 +161,12 @@ def _contents(harness: Harness) -> list[Item]:
 
 
 def _is_restorable(kind: Kind, obj: Object, options: RestoreOptions) -> bool:
-    """Backup tools skip terminating objects and completed Jobs. The Job controller creates new pods."""
-    if kind in (NAMESPACE, POD) or is_deleting(obj):
+    """Completed Jobs are not restored, and the Job controller creates new pods.
+
+    Velero skips terminating objects. kubectl dumps them, and `WipeObjectMetaSystemFields` of the API server ends their
+    deletion when they are created again.
+    """
+    if kind in (NAMESPACE, POD) or (is_deleting(obj) and options.tool is Tool.VELERO):
         return False
     return kind != JOB or (options.jobs and "completionTime" not in obj.get("status", {}))
 

@@ -63,3 +63,5 @@ IRREPLACEABLE: Final = "Irreplaceable"
 
 #: Takes the place of a reason in `captf top` and in the alert, because only the Machine has a condition for it.
 NODE_UNHEALTHY: Final = "NodeUnhealthy"
+#: Takes the place of a reason in the alert, because the state has no object that could have a condition.
+STATE_ORPHANED: Final = "StateOrphaned"

@@ -24,7 +24,7 @@ _READ_NAMESPACE: Final = "with --namespace, get on the namespace, and list on ea
 _NEEDS: Final = {
     "top": (
         f"list and watch on {_KINDS}. To show Nodes that are down, also on Machines. To count retained "
-        f"states, list on Secrets. {_STOPPED_MANAGER}"
+        f"states, get and list on Secrets. {_STOPPED_MANAGER}"
     ),
     "why": f"{_WHY} {_STOPPED_MANAGER}",
     "timeline": "get on the object, and list on Jobs, TerraformPlans and Events.",
@@ -54,7 +54,7 @@ _NEEDS: Final = {
     "state pull": _READ_STATE,
     "state backups": _READ_STATE,
     "state show": f"{_READ_STATE} The command also reads Leases and Pods.",
-    "state retained": "get and list on Secrets.",
+    "state retained": f"get and list on Secrets, list on {_KINDS}, and get on Clusters.",
     "state not-found": "list on Secrets.",
     "state destroy": (
         "the same as captf why, and create and delete on the object's kind. It checks other namespaces if you may list "

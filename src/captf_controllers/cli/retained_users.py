@@ -23,13 +23,13 @@ from captf_controllers.backup import workload
 from captf_controllers.capi.owners import refers_to
 from captf_controllers.cli.connection import permission
 from captf_controllers.cli.inventory import resource_line
+from captf_controllers.cli.state_retained import retained_keys
 from captf_controllers.contract.outputs import read_provider_ids
 from captf_controllers.json_paths import text_at
 from captf_controllers.runner.redaction import REPLACEMENT
 from captf_controllers.state.addresses import type_in_address
 from captf_controllers.state.descriptions import Resources, managed_resources
 from captf_controllers.state.parsing import State, StateUnreadable
-from captf_controllers.state.retained import retained_key
 from captf_runtime.client import Client, Forbidden, NotFound
 from captf_runtime.objects import NODE, SECRET, Kind, Object, labels_of, name_of, namespace_of
 
@@ -91,8 +91,7 @@ class UserSearch:
         for kind in (TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL):
             for one in self.client.list(kind, namespace, label_selector=selector, metadata_only=True):
                 yield f"{kind.kind} {name_of(one)} belongs to Cluster {self.cluster}. Delete it first"
-        secrets = self.client.list(SECRET, namespace, label_selector=selector, metadata_only=True)
-        for key in sorted({key for one in secrets if (key := retained_key(namespace, labels_of(one)))}):
+        for key in retained_keys(self.client, namespace, selector):
             if key.kind != TERRAFORM_CLUSTER.kind:
                 yield (
                     f"the retained state of {key.kind} {key.name_label} belongs to Cluster {self.cluster}. "

@@ -1,4 +1,4 @@
-"""``captf state destroy``: destroy the resources of a retained state.
+"""``captf state destroy``: destroy the resources of a retained or orphaned state.
 
 The command creates an object that adopts the state, and deletes it at once. The object has no owner, so the manager
 starts no apply for it. Its deletion is an ordinary one, with the applied values and every hold.
@@ -36,7 +36,9 @@ from captf_controllers.contract.outputs import read_provider_ids
 from captf_controllers.identity.allowed import namespace_allowed
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.applied_values import find_applied_values
+from captf_controllers.ledger.marks import AFTER_RESTORE
 from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.observe.orphaned_states import is_unfinished_destroy
 from captf_controllers.state.backups import fetch_backup, list_backups
 from captf_controllers.state.parsing import State, StateUnreadable, assemble, parse_payload
 from captf_controllers.state.reader import read_state
@@ -45,10 +47,7 @@ from captf_runtime.objects import (
     SECRET,
     Kind,
     Object,
-    annotations_of,
-    is_deleting,
     labels_of,
-    owner_references,
     uid_of,
 )
 from captf_runtime.resources import spec_of
@@ -98,7 +97,7 @@ def _object_of_interrupted_command(connection: Connection, target: Target) -> Ob
     obj = _find(connection.client, workload_kind(target.kind), target.name, connection.namespace)
     if obj is None:
         return None
-    if keys.DESTROYS_RETAINED in annotations_of(obj) and not (is_deleting(obj) or owner_references(obj)):
+    if is_unfinished_destroy(obj):
         return obj
     command = pasteable_text(f"captf why {target.short} -n {connection.namespace}")
     raise click.ClickException(
@@ -108,11 +107,15 @@ def _object_of_interrupted_command(connection: Connection, target: Target) -> Ob
 
 
 def _retained(connection: Connection, target: Target) -> Retained:
-    found = find_retained(connection.client, connection.namespace, target)
+    found = find_retained(connection, connection.namespace, target)
     if not found:
         raise click.ClickException(
             f"{target.resource} {target.name} has no retained state. To list the retained states, run "
             f"{pasteable_text(f'captf state retained -n {connection.namespace}')}"
+        )
+    if sign := next((one.may_arrive for one in found if one.may_arrive), ""):
+        raise _rejection(
+            f"a move or a restore may still create {target.resource} {target.name}, because {sign}. Try again later"
         )
     return found[0]
 
@@ -204,13 +207,15 @@ def _manifest(client: Client, retained: Retained, state: State, inputs: RunInput
     if retained.kind == TERRAFORM_MACHINE.kind and (provider_ids := read_provider_ids(state.outputs)):
         # The manager holds the destroy if another machine gets this ID.
         spec["providerID"] = min(provider_ids)
+    # An orphaned state may be as old as a backup, so its IDs may belong to someone else by now.
+    marks = {} if retained.uid else AFTER_RESTORE
     return {
         "apiVersion": API_VERSION,
         "kind": retained.kind,
         "metadata": {
             "name": retained.name,
             "labels": _labels(client, retained),
-            "annotations": {keys.DESTROYS_RETAINED: retained.uid},
+            "annotations": {keys.DESTROYS_RETAINED: retained.uid, **marks},
             "finalizers": [finalizer_of(retained.kind)],
         },
         "spec": spec,

@@ -1,8 +1,9 @@
-"""``captf state retained``: list the states that deleted objects have retained. Their infrastructure still runs."""
+"""``captf state retained``: list the retained and the orphaned states. Their infrastructure may still run."""
 
 from __future__ import annotations
 
 import json
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,10 +23,15 @@ from captf_controllers.cli.pasting import pasteable_command
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.why.diagnosis import age
 from captf_controllers.jobs.views import time_of
+from captf_controllers.ledger.marks import AFTER_RESTORE
+from captf_controllers.observe.orphaned_states import (
+    OrphanedState,
+    find_orphaned_states,
+    why_object_may_arrive,
+)
 from captf_controllers.state.backups import group_backups
 from captf_controllers.state.descriptions import managed_resources
 from captf_controllers.state.parsing import StateUnreadable
-from captf_controllers.state.protection import is_held
 from captf_controllers.state.reader import fetch_state
 from captf_controllers.state.retained import RetainedKey, retained_key
 from captf_runtime.client import ApiError, Client
@@ -34,6 +40,7 @@ from captf_runtime.objects import (
     Object,
     annotations_of,
     format_time,
+    has_finalizer,
     labels_of,
     name_of,
     namespace_of,
@@ -42,12 +49,13 @@ from captf_runtime.objects import (
 
 @dataclass(frozen=True, slots=True)
 class Retained:
-    """What one deleted object has retained.
+    """What one deleted object has retained, or an orphaned state with its backups and inputs.
 
     Attributes:
-        uid: the UID of that object.
+        uid: the UID of that object, or "" for an orphaned state.
         since: when the object was deleted, or None if its release did not record that.
         held_secrets: the Secrets that still have the state protection finalizer, as after a foreground deletion.
+        may_arrive: the sign that a move or a restore may still create the object of an orphaned state, or "".
     """
 
     namespace: str
@@ -57,12 +65,14 @@ class Retained:
     cluster: str
     since: datetime | None
     inventory: Inventory
+    secrets: tuple[str, ...]
     held_secrets: tuple[str, ...]
+    may_arrive: str
 
 
 def list_retained(connection: Connection, namespace: str, *, output: str) -> None:
     """Print the retained states of a namespace, or of all namespaces if it is ""."""
-    found = find_retained(connection.client, namespace)
+    found = find_retained(connection, namespace)
     if output != "text":
         print_document(json.dumps([_document(one) for one in found], indent=2, ensure_ascii=False), output)
     elif found:
@@ -77,18 +87,51 @@ def object_or_retained(connection: Connection, target: Target) -> Object:
         return connection.get(target)
     except click.ClickException:
         with suppress(ApiError):
-            if key := next(iter(retained_secrets(connection.client, connection.namespace, target)), None):
-                metadata = {"namespace": key.namespace, "name": target.name, "uid": key.uid}
+            for key in retained_keys(connection.client, connection.namespace, _selector(target)):
+                metadata = {"namespace": key.namespace, "name": target.name, "uid": key.uid or "unknown"}
                 return {"kind": target.kind, "metadata": metadata}
         raise
 
 
-def retained_secrets(
-    client: Client, namespace: str, target: Target | None = None
-) -> dict[RetainedKey, list[Object]]:
-    """Return the metadata of the retained Secrets of each deleted object, or only of `target`."""
+def retained_keys(client: Client, namespace: str, selector: str = "") -> list[RetainedKey]:
+    """Return the objects of the retained and the orphaned states whose Secrets match a label selector."""
+    orphaned = find_orphaned_states(client, namespace, selector)
+    return sorted([*_retained_secrets(client, namespace, selector), *(state.key for state in orphaned)])
+
+
+def find_retained(connection: Connection, namespace: str, target: Target | None = None) -> list[Retained]:
+    """Return an entry for each object that has retained Secrets or an orphaned state, or only for `target`."""
+    client, selector = connection.client, _selector(target)
+    orphaned = find_orphaned_states(client, namespace, selector)
+    may_arrive = {one.key: why_object_may_arrive(client, one, connection.clock.now()) for one in orphaned}
+    groups = _retained_secrets(client, namespace, selector)
+    if orphaned:
+        groups |= _orphaned_secrets(client, namespace, selector, orphaned)
+    return [
+        Retained(
+            namespace=key.namespace,
+            kind=key.kind,
+            name=_full_name(key.kind, key.name_label, secrets),
+            uid=key.uid,
+            cluster=_label(secrets, labels.CLUSTER_NAME),
+            since=_retained_at(secrets),
+            inventory=_inventory(client, key.namespace, secrets),
+            secrets=tuple(map(name_of, secrets)),
+            held_secrets=tuple(name_of(one) for one in secrets if has_finalizer(one, STATE_PROTECTION)),
+            may_arrive=may_arrive.get(key, ""),
+        )
+        for key, secrets in sorted(groups.items())
+    ]
+
+
+def _selector(target: Target | None) -> str:
     owner = names.owner_labels(target.kind, target.name) if target else {}
-    selector = ",".join((labels.RETAINED_FROM_UID, *(f"{key}={value}" for key, value in owner.items())))
+    return ",".join(f"{key}={value}" for key, value in owner.items())
+
+
+def _retained_secrets(client: Client, namespace: str, selector: str) -> dict[RetainedKey, list[Object]]:
+    """Return the metadata of the retained Secrets of each deleted object."""
+    selector = ",".join(filter(None, (labels.RETAINED_FROM_UID, selector)))
     groups: dict[RetainedKey, list[Object]] = {}
     for secret in client.list(SECRET, namespace, label_selector=selector, metadata_only=True):
         if key := retained_key(namespace_of(secret), labels_of(secret)):
@@ -96,22 +139,20 @@ def retained_secrets(
     return groups
 
 
-def find_retained(client: Client, namespace: str, target: Target | None = None) -> list[Retained]:
-    """Return an entry for each deleted object that has retained a state, a backup or inputs, or only for `target`."""
-    groups = retained_secrets(client, namespace, target)
-    return [
-        Retained(
-            namespace=namespace,
-            kind=kind,
-            name=_full_name(kind, name, secrets),
-            uid=uid,
-            cluster=_label(secrets, labels.CLUSTER_NAME),
-            since=_retained_at(secrets),
-            inventory=_inventory(client, namespace, secrets),
-            held_secrets=tuple(name_of(secret) for secret in secrets if is_held(secret)),
-        )
-        for (namespace, kind, name, uid), secrets in sorted(groups.items())
-    ]
+def _orphaned_secrets(
+    client: Client, namespace: str, selector: str, states: Sequence[OrphanedState]
+) -> dict[RetainedKey, list[Object]]:
+    """Return the metadata of the Secrets of each orphaned state. Notes are left out, because they outlive a state."""
+    groups: defaultdict[RetainedKey, list[Object]] = defaultdict(list)
+    selector = selector or f"{labels.OWNER_KIND},{labels.OWNER_NAME}"
+    for secret in client.list(SECRET, namespace, label_selector=selector, metadata_only=True):
+        found = labels_of(secret)
+        if labels.NOT_FOUND not in found and labels.RETAINED_FROM_UID not in found:
+            key = RetainedKey(
+                namespace_of(secret), found[labels.OWNER_KIND], found[labels.OWNER_NAME], uid=""
+            )
+            groups[key].append(secret)
+    return {state.key: groups[state.key] for state in states if state.key in groups}
 
 
 def _label(secrets: Sequence[Object], key: str) -> str:
@@ -144,6 +185,7 @@ def _document(retained: Retained) -> Object:
         "kind": retained.kind,
         "name": retained.name,
         "uid": retained.uid,
+        "orphaned": not retained.uid,
         "cluster": retained.cluster,
         "retainedAt": format_time(retained.since) if retained.since else None,
         "complete": retained.inventory.known,
@@ -157,15 +199,30 @@ def _document(retained: Retained) -> Object:
 def _lines(retained: Retained, now: datetime) -> Iterator[str]:
     kind, namespace = retained.kind, retained.namespace
     cluster = f" of Cluster {retained.cluster}" if retained.cluster else ""
-    yield one_line(f"{kind} {namespace}/{retained.name}{cluster} was deleted, and its state was retained.")
-    since = retained.since
-    yield f"  Retained since: {f'{format_time(since)} ({age(now - since)})' if since else 'unknown'}"
+    title = f"{kind} {namespace}/{retained.name}{cluster}"
+    if retained.may_arrive:
+        yield one_line(f"{title} does not exist, but its state does.")
+        yield f"  A move or a restore may still create the object, because {retained.may_arrive}."
+        yield "  Leave the state unchanged, and run this command again later."
+        return
+    if retained.uid:
+        yield one_line(f"{title} was deleted, and its state was retained.")
+        since = retained.since
+        yield f"  Retained since: {f'{format_time(since)} ({age(now - since)})' if since else 'unknown'}"
+    else:
+        yield one_line(f"{title} does not exist, but its state does.")
+        yield "  A restore may have skipped the object because it was being deleted."
+        yield "  If a move or a restore is unfinished, finish it first."
     yield f"  Resources that were left running ({retained.inventory.source}):"
     yield from (f"    {line}" for line in retained.inventory.lines())
     yield "  To destroy them:"
     yield f"    {pasteable_command(f'captf state destroy {kind.lower()} {retained.name} -n {namespace}')}"
     yield "  To manage them again, adopt the state:"
     yield f"    1. Create a {kind} with the same name and spec, and set spec.adoptRetainedState: true."
+    if not retained.uid:
+        yield from (
+            f'       Give it the annotation {key}: "{value}".' for key, value in AFTER_RESTORE.items()
+        )
     yield f"    2. Name it in the infrastructureRef of a {OWNER_KINDS[kind].kind}."
     yield "  To delete the state, after you have deleted these resources at the provider:"
     yield from (f"    {pasteable_command(command)}" for command in _delete_commands(retained))
@@ -177,4 +234,9 @@ def _delete_commands(retained: Retained) -> Iterator[str]:
         yield kubectl(
             "patch", "secrets", retained.namespace, " ".join(retained.held_secrets), f"-p '{patch}'"
         )
-    yield f"kubectl delete secrets -n {retained.namespace} -l {labels.RETAINED_FROM_UID}={retained.uid}"
+    if retained.uid:
+        yield f"kubectl delete secrets -n {retained.namespace} -l {labels.RETAINED_FROM_UID}={retained.uid}"
+    else:
+        yield kubectl(
+            "delete", "secrets", retained.namespace, " ".join(retained.secrets), "--ignore-not-found"
+        )

@@ -11,7 +11,10 @@ from captf_controllers.api.kinds import OWNER_KINDS
 
 
 class RetainedKey(NamedTuple):
-    """Identifies a deleted object. `name_label` is its name, or a hash of a name that is too long for a label."""
+    """Identifies a deleted object. `name_label` is its name, or a hash of a name that is too long for a label.
+
+    `uid` is "" if the object has not retained its state, but is missing for another reason.
+    """
 
     namespace: str
     kind: str

@@ -41,6 +41,7 @@ def test_retained_state_is_listed_with_its_resources(
             "kind": case.kind,
             "name": case.name,
             "uid": uid,
+            "orphaned": False,
             "cluster": case.cluster,
             "retainedAt": format_time(case.harness.clock.now()),
             "complete": not lose_state,

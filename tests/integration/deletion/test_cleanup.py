@@ -603,7 +603,7 @@ def test_periodic_sweep_runs_at_start_and_every_period_even_after_a_failure(harn
     harness.server.faults.add(Match(verb="delete", resource="rolebindings"), forbidden(), times=1)
     stop = threading.Event()
     thread = threading.Thread(
-        target=Sweeper(harness.manager_client, 20.0, "", harness.clock).run, args=(stop,)
+        target=Sweeper(harness.manager_client, 20.0, "", harness.clock, harness.metrics).run, args=(stop,)
     )
     thread.start()
     try:
@@ -631,7 +631,7 @@ def test_periodic_sweep_deletes_only_the_expired_notes(harness: Harness) -> None
         harness.create(SECRET, {"metadata": metadata}, TEAM)
     stop = threading.Event()
     thread = threading.Thread(
-        target=Sweeper(harness.manager_client, 20.0, "", harness.clock).run, args=(stop,)
+        target=Sweeper(harness.manager_client, 20.0, "", harness.clock, harness.metrics).run, args=(stop,)
     )
     thread.start()
     try:
@@ -690,7 +690,7 @@ class _Replica:
             ),
             clock=harness.clock,
         )
-        self._manager.add(Sweeper(self._client, 0.2, "", harness.clock), name="orphan-sweep")
+        self._manager.add(Sweeper(self._client, 0.2, "", harness.clock, harness.metrics), name="orphan-sweep")
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._manager.run, args=(self._stop,), name=name)
 

@@ -46,7 +46,7 @@ from captf_controllers.cli.screens.canvas import (
     wrapped,
 )
 from captf_controllers.cli.screens.keyboard import has_keyboard, wait_for_key
-from captf_controllers.cli.state_retained import retained_secrets
+from captf_controllers.cli.state_retained import retained_keys
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.why.diagnosis import age
 from captf_runtime.client.errors import ApiError
@@ -176,9 +176,9 @@ def _warnings(connection: Connection) -> list[str]:
 
 
 def _count_retained(connection: Connection, namespace: str) -> int | None:
-    """Return the number of retained states, or None if the Secrets cannot be listed."""
+    """Return the number of retained and orphaned states, or None if the Secrets cannot be listed."""
     try:
-        return len(retained_secrets(connection.client, namespace))
+        return len(retained_keys(connection.client, namespace))
     except ApiError:
         return None
 
