@@ -6,10 +6,11 @@ import pytest
 from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, ObjectRef
-from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.test_host_maintenance import rename
 from tests.chaos.test_overlapping_faults import (
     delete_digest,
+    deny_twice,
     is_applying,
     power_off,
     power_on,
@@ -44,6 +45,76 @@ def test_failed_apply_releases_no_missed_member_with_a_ready_node(fleet: Fleet) 
     fleet.wait_until_destroyed(ref, within=2 * BACKOFF_SECONDS)
     assert not fleet.env.cloud.denied
     assert not fleet.env.cloud.tracked(ref)
+
+
+def test_failed_check_restarts_the_wait_for_a_second_check(fleet: Fleet) -> None:
+    members = fleet.members
+    deny_twice(fleet, members[0])
+    fleet.run(2 * CONFIRM_SECONDS)
+    assert fleet.members == members
+    assert not fleet.env.cloud.excused
+
+
+def test_deleted_member_is_replaced_after_a_failed_check(fleet: Fleet) -> None:
+    ref = fleet.members[0]
+    actions.delete_by_hand(fleet.env, ref, "server")
+    deny_twice(fleet, ref)
+    fleet.wait_for("the member is removed", lambda: ref not in fleet.members, 2 * CONFIRM_SECONDS)
+    fleet.wait_until_pool_is_complete()
+
+
+def scale_out_while_the_second_check_fails(fleet: Fleet, ref: ObjectRef) -> None:
+    env = fleet.env
+    power_off(fleet, ref)
+    fleet.run(NODE_SECONDS + 5)
+    actions.respond_not_found(env, ref, 60, "server")
+    check(fleet, ref)
+    fleet.run(JOB_SECONDS + 5)
+    machine_pool.scale(env, 3)
+    fleet.wait_for("a check starts", lambda: env.unfinished_jobs(POOL_REF), CONFIRM_SECONDS)
+    (job,) = env.unfinished_jobs(POOL_REF)
+    assert env.runner.start(job)
+    env.runner.finish(job, "failed")
+
+
+def test_apply_after_a_failed_check_does_not_create_a_missed_vm_again(fleet: Fleet) -> None:
+    ref = fleet.members[0]
+    resources = fleet.env.cloud.tracked(ref)
+    scale_out_while_the_second_check_fails(fleet, ref)
+    actions.respond_not_found(fleet.env, ref, 120, "server")
+    fleet.run(120)
+    power_on(fleet, ref)
+    fleet.wait_until_pool_is_complete(within=3 * CONFIRM_SECONDS)
+    assert fleet.env.cloud.tracked(ref) == resources
+
+
+def test_applies_confirm_a_deleted_vm_if_every_check_fails(fleet: Fleet) -> None:
+    env, ref = fleet.env, fleet.members[0]
+    actions.delete_by_hand(env, ref, "server")
+    scale_out_while_the_second_check_fails(fleet, ref)
+
+    def fail_checks() -> bool:
+        for job in env.unfinished_jobs(POOL_REF):
+            if env.run_of(job).op != "apply" and env.runner.start(job):
+                env.runner.finish(job, "failed")
+        return len(env.cloud.tracked(POOL_REF, "server")) == 3
+
+    fleet.wait_for("the pool has scaled out", fail_checks, 5 * CONFIRM_SECONDS)
+
+
+def test_deleted_member_is_replaced_although_every_drift_check_fails(fleet: Fleet) -> None:
+    env, ref = fleet.env, fleet.members[0]
+    env.patch(*POOL_REF, {"spec": {"drift": {"intervalSeconds": 60}}})
+    actions.delete_by_hand(env, ref, "server")
+
+    def fail_drift_checks() -> bool:
+        if any(env.run_of(job).op == "drift" for job in env.unfinished_jobs(POOL_REF)):
+            fleet.failing.add(POOL_REF)
+        return ref not in fleet.members
+
+    # The backoff of the drift checks soon exceeds the wait for a second check.
+    fleet.wait_for("the member is removed", fail_drift_checks, 5 * CONFIRM_SECONDS)
+    assert any(run.op == "drift" and run.failed_at for run in env.cloud.runs.values())
 
 
 def test_scale_in_does_not_prefer_a_missed_member_with_a_ready_node(fleet: Fleet) -> None:

@@ -115,6 +115,20 @@ def test_returns_of_a_large_pool_fit_into_the_annotation() -> None:
     assert all(map(MissingRecord.parse(stored, "suffix").node_was_back, returned))
 
 
+def test_first_successful_check_after_a_failed_one_is_a_first_miss() -> None:
+    losses = NONE.with_state(["vm"], minute(0), minute(0)).with_instances(["id"], minute(0))
+    losses = losses.after_failed_check(minute(3)).with_state(["vm"], minute(0), minute(4))
+    losses = MissingRecord.parse(losses.encode(), "suffix")
+    losses = losses.with_state(["vm"], minute(9), minute(9)).with_instances(["id"], minute(9))
+    assert not losses.is_instance_lost("id", minute(9))
+    assert losses.is_instance_lost("id", minute(12))
+
+
+def test_failed_check_does_not_withdraw_a_second_check_that_has_agreed() -> None:
+    losses = NONE.with_state(["vm"], minute(0), minute(0)).with_state(["vm"], minute(3), minute(3))
+    assert losses.after_failed_check(minute(4)) == losses
+
+
 @pytest.mark.parametrize("second_check", [None, minute(4)], ids=["pending", "has agreed"])
 def test_second_check_of_a_disk_does_not_confirm_a_later_miss_of_the_vm(
     second_check: datetime | None,
