@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from pathlib import Path
+
 import pytest
 from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
 from tests.chaos.fleet import NODE_SECONDS, PLAIN_VMS, SHAPES, WITH_DATA, Fleet, Shape
+from tests.chaos.invariants import conditions_of
 from tests.chaos.profile import chaos_profile
 from tests.chaos.test_overlapping_faults import (
     end_faults,
@@ -29,6 +32,7 @@ from tests.chaos.test_workflows import (
     scale_down,
     scale_up,
 )
+from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM
 
 from captf_controllers.api import labels
@@ -40,6 +44,7 @@ WAITS = "False/DestructivePlanBlocked"
 
 #: CAPTF does not recognize its servers as VMs.
 UNKNOWN_TYPE = Shape("unknown type", PLAIN_VMS.cluster, PLAIN_VMS.machine._replace(server_type="acme_box"))
+TYPES = pytest.mark.parametrize("shape", [PLAIN_VMS, UNKNOWN_TYPE], ids=lambda shape: shape.name)
 
 
 def publish_image(fleet: Fleet, ref: ObjectRef) -> None:
@@ -141,8 +146,94 @@ def test_worker_recovers_from_a_failed_creation_but_a_member_of_etcd_waits(
     assert apply_condition(fleet, joined) == WAITS
 
 
+def join_after_a_miss(fleet: Fleet) -> ObjectRef:
+    """Add a machine whose creation fails, whose retry misses its resources, and whose Node joins after that."""
+    ref = fail_creation_after_join(fleet, CLUSTER_REF)
+    fleet.wait_for("the creation fails", lambda: fleet.env.cloud.tracked(ref), 300)
+    reboot_host(fleet, ref)
+    fleet.wait_for("the Node is Ready", lambda: fleet.env.node_status(ref) == "True", 60)
+    return ref
+
+
+@pytest.mark.parametrize("shape", [PLAIN_VMS, WITH_DATA, UNKNOWN_TYPE], ids=lambda shape: shape.name)
+@pytest.mark.parametrize("is_down", [False, True], ids=["Ready", "down"])
+def test_retry_of_a_failed_apply_waits_until_the_vm_in_use_is_found(
+    module_env: CheckedEnvironment, shape: Shape, is_down: bool
+) -> None:
+    fleet, cloud = Fleet(module_env, shape, size=1), module_env.cloud
+    ref = join_after_a_miss(fleet)
+    resources = cloud.tracked(ref)
+    if is_down:
+        power_off(fleet, ref)
+    actions.respond_not_found(module_env, ref, 300)
+    fleet.run(290)
+    assert apply_condition(fleet, ref) == "False/ApplyFailed"
+
+    cloud.tainted.clear()
+    power_on(fleet, ref)
+    fleet.wait_for("the apply succeeds", lambda: apply_condition(fleet, ref).startswith("True"), 1800)
+    assert cloud.tracked(ref) == resources
+
+
+def test_machine_in_use_that_lost_its_vm_after_a_failed_apply_can_be_deleted(
+    module_env: CheckedEnvironment,
+) -> None:
+    fleet = Fleet(module_env, WITH_DATA, size=1)
+    ref = join_after_a_miss(fleet)
+    delete_server(fleet, ref)
+    fleet.run(3600)
+    assert not module_env.cloud.tracked(ref, "server")
+    assert "delete the Machine" in conditions_of(module_env.get(*ref))["ApplyJobSucceeded"]["message"]
+
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref, within=BACKOFF_SECONDS)
+
+
+def test_machine_in_use_gets_a_new_disk_after_the_advised_state_rm(
+    module_env: CheckedEnvironment, tmp_path: Path
+) -> None:
+    fleet, cloud = Fleet(module_env, PLAIN_VMS, size=1), module_env.cloud
+    ref = join_after_a_miss(fleet)
+    servers = cloud.tracked(ref, "server")
+    cloud.tainted.clear()
+    actions.delete_by_hand(module_env, ref, "disk")
+    fleet.run(1500)
+    fleet.wait_for("no Job runs", lambda: not module_env.unfinished_jobs(ref), 60)
+    captf = CommandLine(module_env, module_env.server.kubeconfig(tmp_path / "config"))
+    assert "remove it with captf state rm" in captf.run("why", *ref).text
+
+    cloud.requested_restores.add(ref)
+    assert captf.run("state", "rm", *ref, "module.role.disk.main", "--yes", "--no-wait").code == 0
+    fleet.wait_until_ready(ref, BACKOFF_SECONDS)
+    assert (cloud.tracked(ref, "server"), len(cloud.tracked(ref, "disk"))) == (servers, 1)
+
+
+@pytest.mark.parametrize("is_down", [False, True], ids=["Ready", "down"])
+def test_retry_of_a_pools_first_apply_keeps_a_member_that_has_joined(
+    module_env: CheckedEnvironment, is_down: bool
+) -> None:
+    fleet, cloud = Fleet(module_env, WITH_DATA, size=0), module_env.cloud
+    cloud.modules[POOL_REF] = WITH_DATA.machine
+    module_env.add(*POOL_REF, machinePoolMachines=True, variables={"region": "north", "data_disks_gib": [1]})
+    machine_pool.scale(module_env, 2)
+    fleet.failing.add(POOL_REF)
+    fleet.wait_for("the apply fails", lambda: cloud.tracked(POOL_REF), 300)
+    resources = cloud.tracked(POOL_REF)
+    missed, joined = fleet.members
+    # The refresh after this miss gives the other member its provider ID.
+    actions.respond_not_found(module_env, missed, 150, "server")
+    fleet.wait_for("the Node is Ready", lambda: module_env.node_status(joined) == "True", 200)
+    if is_down:
+        power_off(fleet, joined)
+    actions.respond_not_found(module_env, joined, 900, "server")
+    fleet.run(900)
+
+    power_on(fleet, joined)
+    fleet.wait_until_pool_is_complete(within=2 * BACKOFF_SECONDS)
+    assert cloud.tracked(POOL_REF) == resources
+
+
 CHANGES = pytest.mark.parametrize("change", [publish_image, renew_token, replace_disks])
-TYPES = pytest.mark.parametrize("shape", [PLAIN_VMS, UNKNOWN_TYPE], ids=lambda shape: shape.name)
 
 
 @CHANGES

@@ -212,6 +212,22 @@ def test_first_miss_offers_no_plan_and_the_retry_removes_the_vanished_member(ima
 
 
 @pytest.mark.long
+def test_missing_vm_that_may_be_in_use_is_not_created_again(image: PoolImage) -> None:
+    image.hypervisor.inject(A, "tainted")
+    assert image.apply([A]).error["kind"] == "step"
+    image.hypervisor.inject(A, None)
+    (vanished,) = (id_ for id_, name in image.hypervisor.vms().items() if name == A)
+    image.hypervisor.delete(vanished)
+    image.request["noted"] = [resource_id(f'module.role.hv_vm.member["{A}"]')]
+    assert "for the first time" in image.apply([A], keep="all").error["tail"]
+
+    stopped = image.apply([A], keep="all")
+    assert ("may be in use" in stopped.error["tail"], "plan" in stopped.result) == (True, False)
+    assert image.vms() == set()
+    assert (image.apply([A], keep="").exit, image.vms()) == (0, {A})
+
+
+@pytest.mark.long
 def test_scale_in_deletes_no_vm_of_a_renamed_resource(image: PoolImage) -> None:
     assert image.apply([A, B, C]).exit == 0
     assert (image.apply([A, B], keep="remaining").exit, image.vms()) == (0, {A, B})

@@ -10,6 +10,7 @@ import pytest
 from tests.unit.runner.test_verification import VERIFIED, pod, state
 
 from captf_controllers.runner.errors import PrepareError
+from captf_controllers.runner.plan.ended_vms import Keep
 from captf_controllers.runner.plan.missing import ALL_RESOURCES, History, MissingResource, Stage, resource_id
 from captf_controllers.runner.plan.not_found_verification import (
     MAX_PROVIDER_LENGTH,
@@ -28,6 +29,7 @@ from captf_controllers.runner.redaction import credentials_directory
 CLOUD = "example/cloud"
 USUAL = Verification("key")
 READY = replace(USUAL, ready=("m",))
+IN_USE = replace(USUAL, keep=Keep.ALL)
 DROPS = replace(USUAL, noted=frozenset())
 EDITED = replace(USUAL, changed=("source.image",), accepted=frozenset({CLOUD}))
 RESTORED = {ALL_RESOURCES: MissingResource(is_restored=True)}
@@ -58,6 +60,16 @@ Row = tuple[Verification, State, State, History, Any]
 WITH_REFRESH: dict[str, Row] = {
     "moved instance": (USUAL, MISSED, NO_VM, recorded(Stage.MOVED), "has probably moved"),
     "exempt member": (replace(USUAL, exempt=("m",)), MISSED, NO_VM, {}, "is not replaced automatically"),
+    "VM of a machine in use": (IN_USE, MISSED, NO_VM, {}, "may be in use"),
+    "disk of a machine in use": (IN_USE, state("vm.a disk.a", "disk.a"), state("vm.a"), {}, "may be in use"),
+    "record of a machine in use": (
+        IN_USE,
+        state("vm.a dns_record.a", "dns_record.a"),
+        state("vm.a"),
+        {},
+        Step.PROCEED,
+    ),
+    "VM of a machine that is not in use": (USUAL, MISSED, NO_VM, {}, Step.PROCEED),
     "untested values": (replace(USUAL, changed=("unknown",)), STORED, NO_VM, {}, "that no Job has tested"),
     "renamed while a Node is Ready": (
         READY,
@@ -92,6 +104,7 @@ DESPITE_APPROVAL: dict[str, Row] = {
         "whether a running Node is affected",
     ),
     "listed as missing": (USUAL, MISSED, NO_VM, recorded(Stage.MOVED), None),
+    "machine in use": (IN_USE, MISSED, NO_VM, {}, "may be in use"),
     "listed as missing, but without a note": (DROPS, MISSED, NO_VM, {}, "for the first time"),
     "name of a Ready Node": (READY, MISSED, RENAMED, recorded(Stage.MISSING), "no plan can be approved"),
 }
@@ -124,6 +137,7 @@ WITHOUT_REFRESH: dict[str, Row] = {
     ),
     "missed instance": (USUAL, MISSED, NO_VM, recorded(Stage.MISSING_INSTANCE), Step.REMOVE_RENAMED),
     "missed instance of a Ready Node": (READY, MISSED, NO_VM, recorded(Stage.MISSING_INSTANCE), "is Ready"),
+    "instance missed before its Node returned": (READY, MISSED, NO_VM, recorded(Stage.MISSING), "is Ready"),
     "moved instance": (USUAL, MISSED, NO_VM, recorded(Stage.MOVED), "has probably moved"),
     "renamed instance of a Ready Node": (
         READY,

@@ -58,6 +58,10 @@ _EXEMPT = (
     "of a member that is not replaced automatically. Start its VM or move it back. If it was deleted, delete the "
     "member's Machine, which erases its disks"
 )
+_IN_USE = (
+    "of a machine that may be in use. CAPTF retries until it is found. If the VM was deleted, delete the Machine, "
+    "which erases its disks. If another resource was deleted, remove it with captf state rm"
+)
 _NOTHING_FOUND = (
     "or any other resource of the cluster, so the Job may run in another cloud account or region. If they were "
     "deleted, see captf why"
@@ -174,11 +178,13 @@ class Verification:
 
         No approval covers a name that is not accepted. A resource that the state does not list as missing is retried
         without a user, unless changed settings may have caused the miss. A retry cannot rule that out.
+
+        A machine in use gets no plan either. The next check would supersede that plan, and hide the next steps.
         """
         step = self.next_step(refreshed)
         if not isinstance(step, Stop):
             return None
-        if step.is_first_miss or step.is_about_names:
+        if step.is_first_miss or step.is_about_names or step.detail == _IN_USE:
             return step
         if refreshed.renamed:
             renamed = join_limited(sorted(refreshed.renamed), 100)
@@ -204,7 +210,15 @@ class Verification:
             return stop
         if exempt := refreshed.of_nodes(refreshed.missing, self.exempt):
             return Stop(sorted(exempt), _EXEMPT)
-        return self._stop_for_ready_node(refreshed) or self._stop_for_unconfirmed_miss(refreshed)
+        if stop := self._stop_for_ready_node(refreshed) or self._stop_for_unconfirmed_miss(refreshed):
+            return stop
+        return self._stop_for_machine_in_use(refreshed)
+
+    def _stop_for_machine_in_use(self, refreshed: RefreshResult) -> Stop | None:
+        """Stop if a machine's apply would create a missing VM or disk again, although the first one may be in use."""
+        if self.keep is not Keep.ALL or not refreshed.missing_with_content:
+            return None
+        return Stop(refreshed.missing_with_content, _IN_USE)
 
     def _stop_for_unconfirmed_miss(self, refreshed: RefreshResult) -> Stop | None:
         """Stop if a resource would leave the state after a single "not found", or without a note."""
@@ -284,7 +298,8 @@ class Verification:
         if not self._may_skip_refresh(planned):
             return Step.REQUIRE_REFRESH
         # Waiting for the Node after the miss of another resource would never end: only this destroy stops the Node.
-        unseen = sorted(planned.instances_by_state.intersection(planned.newly_missing))
+        in_state = planned.types.keys() - planned.renamed
+        unseen = sorted(planned.instances_by_state & in_state.union(planned.newly_missing))
         stop = _while_ready(unseen, self.ready) or self._stop_for_unconfirmed_miss(planned)
         return stop or self._stop_for_unread_resource(planned)
 
