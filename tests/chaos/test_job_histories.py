@@ -264,3 +264,43 @@ def test_successful_check_ends_the_doubt_after_a_miss_with_an_unaccepted_key() -
     assert history.run("refresh").succeeded
     history.rename(disk)
     assert disk in history.run("destroy").acted_on
+
+
+@pytest.mark.parametrize("vm_type", VM_TYPES)
+@pytest.mark.parametrize(
+    "changed", [Settings(variable="other region"), Settings(key="key of another region")]
+)
+@pytest.mark.parametrize("finds_global_disk", [False, True])
+def test_vm_that_only_another_region_has_missed_keeps_its_place_after_a_rename(
+    vm_type: str, changed: Settings, *, finds_global_disk: bool
+) -> None:
+    history = History(random.Random(0), Module("machine", vm_type))
+    vm, disk = history.platform.resources.values()
+    history.stop_vm(vm)
+    history.wait_ten_minutes(vm)
+    history.settings = changed
+    vm.is_hidden = True
+    disk.is_hidden = not finds_global_disk
+    assert not history.run("destroy").succeeded
+
+    history.correct_settings(vm)
+    history.show_all(vm)
+    name = vm.name
+    vm.name = "renamed"
+    vm.mac = "new interface"
+    for _ in range(DESTROYS):
+        assert not history.run("destroy").acted_on
+        assert listed_in(history.state) == []
+
+    vm.name = name
+    assert vm in history.run("destroy").acted_on
+
+
+def test_vm_that_moves_while_the_settings_differ_counts_as_moved() -> None:
+    history = machine_history()
+    vm = history.platform.resources["hv_vm.node"]
+    history.settings = Settings(variable="second variable")
+    history.hide_all(vm)
+    assert not history.run("destroy").succeeded
+    history.wait_ten_minutes(vm)
+    assert history.manager.missing.has_moved

@@ -109,6 +109,8 @@ class Manager:
         elif report.may_be_from_another_account:
             self.missing = self.missing.after_unaccepted_job(report.instance_flags, now)
         else:
+            if report.is_unconfirmed:
+                self.missing = self.missing.with_unconfirmed(report.instance_flags)
             self.missing = self.missing.after_job(report.instance_flags, now, now, has_stopped=report.blocked)
 
     def observe(self, state: Object) -> None:

@@ -398,6 +398,8 @@ class Verification:
         instances = refreshed.missing_instances if refreshed.missing else set()
         if first := sorted(missed, key=lambda address: address not in instances)[:MAX_MISSING]:
             report["losses"] = {resource_id(address): address in instances for address in first}
+        if self._stop_for_another_account(refreshed):
+            report["unconfirmed"] = True
         return report | {
             "providers": provider_list(refreshed.providers),
             "witnessed": provider_list(refreshed.witnessed),
