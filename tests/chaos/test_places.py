@@ -374,6 +374,27 @@ def assert_no_person_is_needed(env: CheckedEnvironment, events: list[tuple[Event
     assert not env.cloud.existing
 
 
+def test_record_that_only_a_failed_refresh_has_missed_is_not_taken_for_a_moved_vm(
+    env: CheckedEnvironment,
+) -> None:
+    """The new key delays the destroy for ten minutes. It then deletes the VM, and leaves the record in the state."""
+    succeed = partial(actions.finish_job, outcome="succeeded")
+    events: list[tuple[Event, ObjectRef, bool]] = [
+        (delete_machine_record, CLUSTER_REF, True),
+        (terminate_instance, POOL_REF, True),
+        (retire_machine_image, POOL_REF, True),
+        (replace_machine, POOL_REF, False),
+        (request_refresh, POOL_REF, True),
+        (succeed, MACHINE_REF, False),
+        (change_key, CLUSTER_REF, False),
+        (actions.start_job, CLUSTER_REF, False),
+        (resize, POOL_REF, True),
+        (resize, CLUSTER_REF, True),
+        (succeed, MACHINE_REF, False),
+    ]
+    assert_no_person_is_needed(env, events)
+
+
 # The two changes are not mixed: no object can verify a new key of an identity that its cluster has stopped using.
 @pytest.mark.parametrize("change", [change_key, switch_identity])
 @chaos_profile(6)

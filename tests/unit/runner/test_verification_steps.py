@@ -317,6 +317,24 @@ def test_failed_refresh_reports_the_missed_vm_of_a_ready_node(
 
 
 @pytest.mark.parametrize(
+    ("found", "missing", "is_cleared"),
+    [
+        ("libvirt_domain.a", "box.a", True),
+        ("cloud_instance.a", "cloud_disk.a", True),
+        ("box.a", "dns_record.a", True),
+        ("cloud_instance.a", "box.a", False),  # The instance may be a database.
+        ("box.a", "cloud_disk.a", False),  # No found resource depends on it.
+        ("libvirt_domain.a", "libvirt_domain.b", False),
+    ],
+)
+def test_destroy_without_a_refresh_reports_the_missing_resources_that_are_not_the_instance(
+    found: str, missing: str, *, is_cleared: bool
+) -> None:
+    planned = plan_without_refresh(USUAL, state(f"{found} {missing}", missing), state(found), {})
+    assert USUAL.report(planned).get("losses") == ({resource_id(missing): False} if is_cleared else None)
+
+
+@pytest.mark.parametrize(
     ("stage", "node_stayed_ready", "is_in_doubt"),
     [(Stage.MOVED, False, True), (Stage.MOVED, True, False), (Stage.OUTLIVED, False, False)],
 )

@@ -394,6 +394,9 @@ class Verification:
         missed = [address for address, one in refreshed.missing.items() if one.counts_as_miss]
         report["resources"] = missed
         if refreshed.was_skipped:
+            # Once the VM is destroyed, the state no longer shows that these resources only served it.
+            if accessories := sorted(refreshed.missing_accessories)[:MAX_MISSING]:
+                report["losses"] = dict.fromkeys(map(resource_id, accessories), False)
             return report | {"unread": True} if refreshed.unread else report
         instances = refreshed.missing_instances if refreshed.missing else set()
         if first := sorted(missed, key=lambda address: address not in instances)[:MAX_MISSING]:
