@@ -141,10 +141,7 @@ def resolve_config(
     cluster = spec_of(terraform_cluster, TerraformClusterSpec) if terraform_cluster else None
     if cluster is not None and accepted is not None:
         cluster = _as_accepted(cluster, accepted)
-    shared = _shared_config(spec, status, cluster, drift_default)
-    possible_policies = [inherited_policy(spec_of(one, TerraformClusterSpec)) for one in possible_clusters]
-    if spec.deletion_policy is None and "Retain" in possible_policies:
-        shared = replace(shared, deletion_policy="Retain", remember_policy=True)
+    shared = _shared_config(spec, status, cluster, possible_clusters, drift_default)
     if isinstance(spec, TerraformMachineSpec):
         return _machine_config(shared, spec, cluster)
     return _pool_config(shared, spec, cluster, drift_default)
@@ -168,12 +165,16 @@ def _shared_config(
     spec: TerraformMachineSpec | TerraformMachinePoolSpec,
     status: WorkspaceStatus,
     cluster: TerraformClusterSpec | None,
+    possible_clusters: Sequence[Object],
     drift_default: float,
 ) -> EffectiveConfig:
     """Return the settings that a machine and a pool inherit in the same way."""
     parents = _parents(cluster)
     # The policy in the status is used only if the TerraformCluster is missing. If it exists, unset means Destroy.
     policy = spec.deletion_policy or (inherited_policy(cluster) if cluster else None)
+    possible_policies = [inherited_policy(spec_of(one, TerraformClusterSpec)) for one in possible_clusters]
+    if spec.deletion_policy is None and "Retain" in possible_policies:
+        policy = "Retain"
     return EffectiveConfig(
         identity=effective_reference(spec.identity_ref, cluster),
         jobs=merge_policies(spec.jobs, *(level.jobs for level in parents)),
