@@ -31,8 +31,6 @@ def pod_environment(folder: Path, server: str, ca_pem: str, token: str) -> dict[
 
 
 if __name__ == "__main__":
-    # structlog imports rich if it can. Only the dev extra installs rich, so an operator's image does not have it.
-    sys.modules["rich"] = None  # type: ignore[assignment]
     from captf_runtime.client import api, load_config
 
     os.environ.pop("KUBECONFIG", None)

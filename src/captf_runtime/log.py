@@ -8,8 +8,6 @@ key-value pairs. Wrap a unit of work in `bound(...)` to add pairs to every line 
 - Values under keys that commonly hold secrets, such as `token` and `password`, are redacted.
 - Debug records of the standard `logging` module are dropped, because some libraries log request bodies there.
 - Until `configure` is called, warnings and errors are written to stderr as text.
-
-This module neither uses nor changes the global configuration of structlog.
 """
 
 from __future__ import annotations
@@ -19,17 +17,7 @@ import sys
 from collections.abc import Mapping
 from typing import Any, Final, Literal, TextIO
 
-import structlog
-
-from captf_runtime.log_output import (
-    add_traceback,
-    bound_pairs,
-    processors,
-    render_json,
-    render_text,
-    sink,
-    threshold,
-)
+from captf_runtime.log_output import add_traceback, bound_pairs, render_json, render_text, sink, threshold
 
 __all__ = ["LEVELS", "Format", "Logger", "bound", "configure", "get_level", "get_logger", "set_level"]
 
@@ -44,30 +32,37 @@ LEVELS: Final[Mapping[str, int]] = {
 """The log levels by name, from most to least verbose."""
 
 
-class Logger(structlog.BoundLoggerBase):
-    """An immutable, thread-safe logger that carries key-value pairs. `bind(**pairs)` returns an extended copy.
+class Logger:
+    """An immutable, thread-safe logger that carries key-value pairs. `get_logger` creates one.
 
     Pass an exception as `err=exception`. Use `exception(...)` to include its traceback.
     """
 
+    def __init__(self, pairs: Mapping[str, Any]) -> None:
+        self._pairs = pairs
+
+    def bind(self, **pairs: Any) -> Logger:
+        """Return a logger that also adds these pairs to every line."""
+        return Logger({**self._pairs, **pairs})
+
     def debug(self, message: str, **pairs: Any) -> None:
         """Log details for troubleshooting, such as decisions and individual requests."""
         if threshold.number <= logging.DEBUG:
-            self._proxy_to_logger("debug", message, **pairs)
+            sink.log("debug", message, {**self._pairs, **pairs})
 
     def info(self, message: str, **pairs: Any) -> None:
         """Log an event of normal operation."""
         if threshold.number <= logging.INFO:
-            self._proxy_to_logger("info", message, **pairs)
+            sink.log("info", message, {**self._pairs, **pairs})
 
     def warning(self, message: str, **pairs: Any) -> None:
         """Log a problem that may need attention."""
         if threshold.number <= logging.WARNING:
-            self._proxy_to_logger("warning", message, **pairs)
+            sink.log("warning", message, {**self._pairs, **pairs})
 
     def error(self, message: str, **pairs: Any) -> None:
         """Log a failed operation."""
-        self._proxy_to_logger("error", message, **pairs)
+        sink.log("error", message, {**self._pairs, **pairs})
 
     def exception(self, message: str, **pairs: Any) -> None:
         """Log an error with the traceback of `err`, which defaults to the exception that is being handled."""
@@ -77,7 +72,7 @@ class Logger(structlog.BoundLoggerBase):
 
 def get_logger(name: str = "", **pairs: Any) -> Logger:
     """Return a logger that adds `pairs` to every line. `name` appears in the `logger` field of JSON lines."""
-    return Logger(sink, processors, {"logger": name, **pairs} if name else pairs)
+    return Logger({"logger": name, **pairs} if name else pairs)
 
 
 def configure(level: str = "info", format: Format = "json", stream: TextIO | None = None) -> None:
@@ -97,7 +92,7 @@ def configure(level: str = "info", format: Format = "json", stream: TextIO | Non
         raise ValueError(f"format: must be text or json, got {format!r}")
     set_level(level)
     sink.redirect(stream if stream is not None else (sys.stdout if format == "json" else None))
-    processors[-1] = render_json if format == "json" else render_text
+    sink.render = render_json if format == "json" else render_text
     root = logging.getLogger()
     if not any(isinstance(handler, _Bridge) for handler in root.handlers):
         root.addHandler(_Bridge(logging.INFO))

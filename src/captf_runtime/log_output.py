@@ -14,7 +14,6 @@ from datetime import datetime
 from typing import Any, Final, TextIO
 
 import msgspec
-from structlog.typing import EventDict, Processor, WrappedLogger
 
 from captf_runtime.encoding import encodable
 from captf_runtime.forks import reset_in_child
@@ -24,7 +23,9 @@ _SECRET_KEYS: Final = frozenset(
 )
 _REDACTED: Final = "[redacted]"
 _OWN_KEYS: Final = frozenset({"event", "level", "logger", "caller", "err", "stack"})
-_LOGGING_MODULES: Final = ("captf_runtime.log", "structlog")
+_LOGGING_MODULES: Final = ("captf_runtime.log", "captf_runtime.log_output")
+
+Event = dict[str, Any]
 
 
 class _Threshold:
@@ -38,10 +39,11 @@ threshold = _Threshold()
 
 
 class _Sink:
-    """Writes rendered lines to a stream without interleaving them."""
+    """Renders events, and writes their lines to a stream without interleaving them."""
 
-    def __init__(self, stream: TextIO | None) -> None:
-        self._stream = stream
+    def __init__(self) -> None:
+        self.render: Callable[[Event], str] = render_text
+        self._stream: TextIO | None = None
         self._create_lock()
         reset_in_child(self._create_lock)
 
@@ -53,7 +55,8 @@ class _Sink:
         with self._lock:
             self._stream = stream
 
-    def write(self, line: str) -> None:
+    def log(self, level: str, message: str, pairs: Mapping[str, Any]) -> None:
+        line = self.render(_event_of(level, message, pairs))
         with self._lock:
             # Resolve sys.stderr on each write, because a program or a test may replace it.
             stream = self._stream if self._stream is not None else sys.stderr
@@ -63,8 +66,6 @@ class _Sink:
             except (OSError, ValueError, RuntimeError):
                 # A closed or full stream, or a reentrant write, must not make the caller fail.
                 return
-
-    debug = info = warning = error = write
 
 
 bound_pairs: ContextVar[Callable[[], Mapping[str, Any]]] = ContextVar("captf_runtime_log", default=dict)
@@ -78,10 +79,10 @@ def add_traceback(pairs: dict[str, Any]) -> None:
         pairs.setdefault("stack", "".join(traceback.format_exception(current)).rstrip())
 
 
-def _add_context(_logger: WrappedLogger, level: str, pairs: EventDict) -> EventDict:
-    event = {**bound_pairs.get()(), **pairs, "level": level}
+def _event_of(level: str, message: str, pairs: Mapping[str, Any]) -> Event:
+    event = {**bound_pairs.get()(), **pairs, "event": message, "level": level}
     frame = sys._getframe(1)
-    while frame.f_back and str(frame.f_globals.get("__name__")).startswith(_LOGGING_MODULES):
+    while frame.f_back and frame.f_globals.get("__name__") in _LOGGING_MODULES:
         frame = frame.f_back
     event.setdefault("caller", f"{frame.f_code.co_filename.rpartition('/')[2]}:{frame.f_lineno}")
     if isinstance(event.get("err"), BaseException):
@@ -108,7 +109,7 @@ def _to_json(value: Any) -> str:
     return encoded.decode()
 
 
-def render_json(_logger: WrappedLogger, _method: str, event: EventDict) -> str:
+def render_json(event: Event) -> str:
     """Return an event as one JSON object."""
     line: dict[str, Any] = {
         "ts": round(time.time() * 1000, 3),
@@ -133,7 +134,7 @@ def _text_value(value: Any) -> str:
     return '"' + text.replace("\n", "\n    ") + '"'
 
 
-def render_text(_logger: WrappedLogger, _method: str, event: EventDict) -> str:
+def render_text(event: Event) -> str:
     """Return an event as a line for humans."""
     stamp = datetime.now().astimezone().isoformat(timespec="milliseconds")
     message = str(event["event"]).replace("\n", "\n    ")
@@ -148,6 +149,4 @@ def render_text(_logger: WrappedLogger, _method: str, event: EventDict) -> str:
     return _CONTROL.sub(lambda match: f"\\x{ord(match.group()):02x}", encodable(text))
 
 
-sink = _Sink(None)
-# All loggers share this list, so changing it in place reconfigures every logger.
-processors: list[Processor] = [_add_context, render_text]
+sink = _Sink()

@@ -10,7 +10,7 @@ from click.testing import CliRunner
 
 from captf_controllers.cli.captf import main
 
-HEAVY = {"kubernetes", "msgspec", "structlog", "prometheus_client", "urllib3", "yaml", "tenacity"}
+HEAVY = {"kubernetes", "msgspec", "prometheus_client", "urllib3", "yaml", "tenacity"}
 
 
 @pytest.mark.parametrize("words", ["cli.captf -h", "cli.captf state restore -h", "runner --version"])

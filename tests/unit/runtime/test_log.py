@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-import structlog
 
 from captf_runtime import log
 
@@ -159,10 +158,15 @@ def test_text_format_escapes_control_characters_and_forged_lines(
     assert 'name="n\\x0d\\x00" err="ValueError: e\\x07\\x9b31m"' in second
 
 
-def test_logger_works_with_the_processors_of_structlog() -> None:
-    capture = structlog.testing.LogCapture()
-    log.Logger(None, [capture], {"name": "m-1"}).error("failed")
-    assert capture.entries == [{"event": "failed", "name": "m-1", "log_level": "error"}]
+def test_bind_extends_a_copy_and_the_pairs_of_a_call_take_precedence(stream: io.StringIO) -> None:
+    log.configure("info", "json", stream)
+    logger = log.get_logger(name="work", job="first")
+    logger.bind(job="second", step="plan").info("bound", step="apply")
+    logger.info("original")
+    assert [(line["job"], line.get("step")) for line in lines(stream)] == [
+        ("second", "apply"),
+        ("first", None),
+    ]
 
 
 @pytest.mark.parametrize("format_", ["json", "text"])
