@@ -304,3 +304,19 @@ def test_vm_that_moves_while_the_settings_differ_counts_as_moved() -> None:
     assert not history.run("destroy").succeeded
     history.wait_ten_minutes(vm)
     assert history.manager.missing.has_moved
+
+
+def test_destroy_without_a_refresh_does_not_take_a_gateway_for_the_moved_vm() -> None:
+    history = History(random.Random(0), Module("machine", UNKNOWN_TYPE))
+    vm, _ = history.platform.resources.values()
+    assert vm.node
+    history.platform.create("libvirt_domain.gateway", vm.node)
+    history.state = history.platform.first_state()
+    history.earlier_state = history.state
+    vm.is_hidden = True
+    for _ in range(DESTROYS):
+        history.run("destroy", is_module_broken=True)
+        history.manager.observe(history.state)
+    assert not history.run("destroy").succeeded
+    history.wait_ten_minutes(vm)
+    assert history.manager.missing.has_moved

@@ -9,11 +9,11 @@ from pathlib import Path
 import pytest
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import NAME_IN_DOUBT, POOL_REF, ObjectRef
+from tests.chaos.cloud import CLUSTER_REF, NAME_IN_DOUBT, POOL_REF, ObjectRef
 from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, WITH_MACS, Fleet
 from tests.chaos.profile import chaos_profile
 from tests.chaos.simulated_module import STRANGER
-from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, servers
+from tests.chaos.test_host_maintenance import REFRESH_SECONDS, joined_machine, rename, servers
 from tests.chaos.test_overlapping_faults import (
     FAULTS,
     end_faults,
@@ -179,6 +179,52 @@ def test_missed_vm_that_returns_with_a_new_name_and_mac_is_accepted(
         power_on(fleet, ref)
     wait_until_name_is_stored(fleet, ref, ACCEPT_SECONDS + BACKOFF_SECONDS)
     assert ref in (*fleet.machines, *fleet.members)
+
+
+def test_vm_that_only_a_key_of_another_region_has_missed_keeps_its_disk_after_a_rename(
+    module_env: CheckedEnvironment,
+) -> None:
+    """The Job finds the role in every region, so only `confirmed` in its result shows the doubt."""
+    env = module_env
+    fleet = Fleet(env, WITH_MACS, size=1)
+    ref = joined_machine(fleet, WITH_MACS.machine._replace(parts=("role",)))
+    power_off(fleet, ref)
+    fleet.run(REFRESH_SECONDS)
+    actions.replace_key(env, CLUSTER_REF, actions.HOME_ACCOUNT, region="south")
+    check(fleet, ref)
+    assert "another cloud account or region" in check_message(fleet, ref)
+
+    rename_with_new_interface(fleet, ref)
+    fleet.rotate_key()
+    fleet.delete_machine(ref)
+    fleet.run(ACCEPT_SECONDS)
+    assert len(env.cloud.tracked(ref)) == 2
+    assert "under its stored name" in env.condition(*ref, "ApplyJobSucceeded")["message"]
+
+    env.cloud.new_names.clear()
+    fleet.wait_until_destroyed(ref)
+
+
+def test_miss_with_an_accepted_key_ends_the_doubt_although_the_check_stops(
+    module_env: CheckedEnvironment,
+) -> None:
+    env = module_env
+    fleet = Fleet(env, WITH_MACS, size=2)
+    fleet.node_seconds = 300
+    ref = fleet.machines[0]
+    (server,) = servers(fleet, ref)
+    fleet.rotate_key()
+    actions.delete_by_hand(env, ref, "server")
+    check(fleet, ref)
+    assert "after a change of credentials" in check_message(fleet, ref)
+    fleet.wait_for(
+        "a check with the accepted key stops", lambda: "is Ready" in check_message(fleet, ref), 240
+    )
+
+    env.cloud.reused_ids.add(server)  # An invariant protects the other VM.
+    fleet.run(BACKOFF_SECONDS)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref)
 
 
 # Random sequences

@@ -109,9 +109,11 @@ class Manager:
         elif report.may_be_from_another_account:
             self.missing = self.missing.after_unaccepted_job(report.instance_flags, now)
         else:
-            if report.is_unconfirmed:
+            if report.is_confirmed is False:
                 self.missing = self.missing.with_unconfirmed(report.instance_flags)
-            self.missing = self.missing.after_job(report.instance_flags, now, now, has_stopped=report.blocked)
+            self.missing = self.missing.after_job(
+                report.instance_flags, now, now, is_conclusive=report.is_conclusive
+            )
 
     def observe(self, state: Object) -> None:
         """Imitate `missing_tracking.record_missing_of_state`, which every reconcile calls."""

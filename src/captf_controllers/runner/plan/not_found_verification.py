@@ -394,7 +394,7 @@ class Verification:
         missed = [address for address, one in refreshed.missing.items() if one.counts_as_miss]
         report["resources"] = missed
         if refreshed.was_skipped:
-            # Once the VM is destroyed, the state no longer shows that these resources only served it.
+            # Once the VM is destroyed, the state no longer shows that these resources are not the instance.
             if accessories := sorted(refreshed.missing_accessories)[:MAX_MISSING]:
                 report["losses"] = dict.fromkeys(map(resource_id, accessories), False)
             return report | {"unread": True} if refreshed.unread else report
@@ -402,7 +402,9 @@ class Verification:
         if first := sorted(missed, key=lambda address: address not in instances)[:MAX_MISSING]:
             report["losses"] = {resource_id(address): address in instances for address in first}
         if self._stop_for_another_account(refreshed):
-            report["unconfirmed"] = True
+            report["confirmed"] = False
+        elif missed and not refreshed.renamed:
+            report["confirmed"] = True
         return report | {
             "providers": provider_list(refreshed.providers),
             "witnessed": provider_list(refreshed.witnessed),
