@@ -323,6 +323,7 @@ def test_failed_refresh_reports_the_missed_vm_of_a_ready_node(
         ("cloud_instance.a", "cloud_disk.a", True),
         ("box.a", "dns_record.a", True),
         ("libvirt_domain.a", "box.a", False),  # The domain may be a gateway.
+        ("libvirt_domain.a", "cloud_network_instance.a", False),
         ("cloud_instance.a", "box.a", False),  # The instance may be a database.
         ("box.a", "cloud_disk.a", False),  # No found resource depends on it.
         ("libvirt_domain.a", "libvirt_domain.b", False),
