@@ -93,7 +93,7 @@ def test_state_of_a_skipped_object_must_be_reported(
 ) -> None:
     starting_points.reset(env, starting_points.all_deleting)
     actions.restore_backup(env, MACHINE_REF, RestoreOptions(Tool.VELERO))
-    monkeypatch.setattr("captf_controllers.cli.state_retained.find_orphaned_states", lambda *_: [])
+    monkeypatch.setattr("captf_controllers.observe.retained_states.find_orphaned_states", lambda *_: [])
     with pytest.raises(AssertionError, match="nothing reports it"):
         env.check_invariants()
 

@@ -12,7 +12,6 @@ from captf_controllers.advice import recovery as do
 from captf_controllers.advice.recovery import Context, Option, RecoveryOption
 from captf_controllers.api import causes, reasons
 from captf_controllers.api.catalog import Is
-from captf_controllers.observe.evidence import DRAIN_BLOCKED, NO_CREDENTIALS, NO_INPUTS, TERMINATING
 from captf_controllers.status.observation import Observation
 
 
@@ -89,7 +88,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     **{
         (reason, cause): Advice(*_WAITS.get(reason, ()), *_NO_DESTROY)
         for reason in reasons.WAITS
-        for cause in ("", reasons.DESTROY_FAILED, DRAIN_BLOCKED)
+        for cause in ("", reasons.DESTROY_FAILED, causes.DRAIN_BLOCKED)
     },
     (reasons.WAITING_FOR_CLUSTER_OPERATION, causes.AWAITING_WITNESS): Advice(
         title="the first apply is waiting for other objects to test the new credentials",
@@ -134,7 +133,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.DESTROY_FAILED, causes.RENAMED): Advice(
         do.KEEP_RENAMED, do.SPARE_RENAMED, *do.DISOWN_RENAMED, *_NO_DESTROY, ends=_NAME_SETTLED
     ),
-    (reasons.DESTROY_FAILED, NO_INPUTS): Advice(
+    (reasons.DESTROY_FAILED, reasons.DURABLE_INPUTS_MISSING): Advice(
         *_NO_DESTROY,
         title="the destroy cannot start: its inputs are missing",
         ends="the object's captf-inputs-* or captf-applied-* Secret is restored",
@@ -187,7 +186,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.DEPENDENTS_EXIST, ""): Advice(
         *do.LIST_DEPENDENTS, do.DELETE_UNOWNED, do.RELEASE, procedure=do.adoption(when="in_use")
     ),
-    (reasons.DEPENDENTS_EXIST, TERMINATING): Advice(do.RESCUE, *do.RETAIN),
+    (reasons.DEPENDENTS_EXIST, causes.NAMESPACE_TERMINATING): Advice(do.RESCUE, *do.RETAIN),
     (reasons.DELETING, ""): Advice(*do.RETAIN, title="the deletion is waiting"),
     (reasons.DELETING, causes.NOT_STARTED): Advice(
         *do.END_REJECTION,
@@ -200,13 +199,13 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         title="a step of the deletion failed",
         ends="the error above is fixed; every reconcile retries the step",
     ),
-    (reasons.DELETING, NO_CREDENTIALS): Advice(
+    (reasons.DELETING, causes.NO_CREDENTIALS): Advice(
         *do.SHOW_IDENTITY,
         *_NO_DESTROY,
         title="the Job waits for its credentials",
         ends="the credentials are ready (checked every 30 seconds)",
     ),
-    (reasons.DELETING, TERMINATING): Advice(
+    (reasons.DELETING, causes.NAMESPACE_TERMINATING): Advice(
         do.RESCUE,
         *_NO_DESTROY,
         title="the Job cannot be created: the namespace is being deleted",

@@ -46,6 +46,7 @@ UNKNOWN_FAILURE: Final = "UnknownFailure"
 # Deleting, in addition to the reasons of blockers and side effects
 #: Kubernetes rejects the Job, or an object that it needs.
 NAMESPACE_TERMINATING: Final = "NamespaceTerminating"
+NO_CREDENTIALS: Final = "WaitingForCredentials"
 #: Retain would lose the state with the terminating namespace.
 AWAITING_RESCUE: Final = "AwaitingRescue"
 #: The destroy would delete a resource that a user wanted to remove from the state.
@@ -54,6 +55,10 @@ STALE_EDIT: Final = "StaleEdit"
 UNANSWERED_CREATION: Final = "UnansweredCreation"
 NOT_STARTED: Final = "NotStarted"
 STEP_REJECTED: Final = "StepRefused"
+
+# WaitingForDrain
+#: The drain of a pool's member has lasted so long that it needs a person.
+DRAIN_BLOCKED: Final = "DrainBlocked"
 
 # Only `captf why` observes these, so they are never stored
 #: No Job finds the instance, although its Node has stayed Ready.

@@ -23,9 +23,9 @@ from captf_controllers.backup import workload
 from captf_controllers.capi.owners import refers_to
 from captf_controllers.cli.connection import permission
 from captf_controllers.cli.inventory import resource_line
-from captf_controllers.cli.state_retained import retained_keys
 from captf_controllers.contract.outputs import read_provider_ids
 from captf_controllers.json_paths import text_at
+from captf_controllers.observe.retained_states import retained_keys
 from captf_controllers.runner.redaction import REPLACEMENT
 from captf_controllers.state.addresses import type_in_address
 from captf_controllers.state.descriptions import Resources, managed_resources

@@ -29,11 +29,12 @@ from captf_controllers.observe.orphaned_states import (
     find_orphaned_states,
     why_object_may_arrive,
 )
+from captf_controllers.observe.retained_states import retained_keys, retained_secrets
 from captf_controllers.state.backups import group_backups
 from captf_controllers.state.descriptions import managed_resources
 from captf_controllers.state.parsing import StateUnreadable
 from captf_controllers.state.reader import fetch_state
-from captf_controllers.state.retained import RetainedKey, retained_key
+from captf_controllers.state.retained import RetainedKey
 from captf_runtime.client import ApiError, Client
 from captf_runtime.objects import (
     SECRET,
@@ -93,18 +94,12 @@ def object_or_retained(connection: Connection, target: Target) -> Object:
         raise
 
 
-def retained_keys(client: Client, namespace: str, selector: str = "") -> list[RetainedKey]:
-    """Return the objects of the retained and the orphaned states whose Secrets match a label selector."""
-    orphaned = find_orphaned_states(client, namespace, selector)
-    return sorted([*_retained_secrets(client, namespace, selector), *(state.key for state in orphaned)])
-
-
 def find_retained(connection: Connection, namespace: str, target: Target | None = None) -> list[Retained]:
     """Return an entry for each object that has retained Secrets or an orphaned state, or only for `target`."""
     client, selector = connection.client, _selector(target)
     orphaned = find_orphaned_states(client, namespace, selector)
     may_arrive = {one.key: why_object_may_arrive(client, one, connection.clock.now()) for one in orphaned}
-    groups = _retained_secrets(client, namespace, selector)
+    groups = retained_secrets(client, namespace, selector)
     if orphaned:
         groups |= _orphaned_secrets(client, namespace, selector, orphaned)
     return [
@@ -127,16 +122,6 @@ def find_retained(connection: Connection, namespace: str, target: Target | None 
 def _selector(target: Target | None) -> str:
     owner = names.owner_labels(target.kind, target.name) if target else {}
     return ",".join(f"{key}={value}" for key, value in owner.items())
-
-
-def _retained_secrets(client: Client, namespace: str, selector: str) -> dict[RetainedKey, list[Object]]:
-    """Return the metadata of the retained Secrets of each deleted object."""
-    selector = ",".join(filter(None, (labels.RETAINED_FROM_UID, selector)))
-    groups: dict[RetainedKey, list[Object]] = {}
-    for secret in client.list(SECRET, namespace, label_selector=selector, metadata_only=True):
-        if key := retained_key(namespace_of(secret), labels_of(secret)):
-            groups.setdefault(key, []).append(secret)
-    return groups
 
 
 def _orphaned_secrets(

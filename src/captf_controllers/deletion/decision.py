@@ -26,7 +26,7 @@ from captf_controllers.deletion import waits
 from captf_controllers.deletion.facts import Facts
 from captf_controllers.deletion.waits import Wait
 from captf_controllers.jobs.blocker import Blocker
-from captf_controllers.observe.evidence import DRAIN_BLOCKED, NO_CREDENTIALS, NO_INPUTS, TERMINATING
+from captf_controllers.observe.evidence import NO_INPUTS, TERMINATING
 from captf_controllers.observe.holds import CheckedState, StateHold
 from captf_controllers.status.observation import Observation
 
@@ -123,14 +123,14 @@ def decide_blocked(
     long, and oversized inputs are no cause for an abandon.
     """
     why = {
-        NO_CREDENTIALS: f"it waits for its credentials: {blocker.detail}",
+        causes.NO_CREDENTIALS: f"it waits for its credentials: {blocker.detail}",
         TERMINATING: f"it waits for its credentials: {blocker.detail}",
         NO_INPUTS: "the durable inputs Secret is missing",
         reasons.DESTROY_FAILED: "the applied values are unknown",
         causes.SHARED_INSTANCE: "another machine has the same instance",
         causes.UNANSWERED_CREATION: "a member may have an untracked VM",
     }.get(blocker.reason)
-    if blocker.cause == DRAIN_BLOCKED:
+    if blocker.cause == causes.DRAIN_BLOCKED:
         why = "the drain of its members is blocked"
     if facts.abandon_requested and why:
         return Cleanup("abandoned", f"the destroy cannot start: {why}")

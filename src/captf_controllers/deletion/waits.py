@@ -28,7 +28,6 @@ from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH
 from captf_controllers.observe.evidence import (
     BLOCKED_DRAIN_MINUTES,
     DESTROY_HOLDS,
-    NO_CREDENTIALS,
     NO_INPUTS,
     TERMINATING,
     TOO_LARGE,
@@ -267,7 +266,7 @@ def for_blocker(
     if blocker.refusal is not None and operation == "destroy":
         reason, why = reasons.IDENTITY_NOT_ALLOWED, f" ({blocker.refusal})" if blocker.refusal else ""
         condition = _failure(reason, f"Destroy waits until the identity allows this namespace again{why}")
-    elif reason in (NO_CREDENTIALS, TERMINATING):
+    elif reason in (causes.NO_CREDENTIALS, TERMINATING):
         cause = f"The {operation} Job waits for its credentials: {detail}"
         condition = messages.deleting(cause, reason, detail)
         if reason == TERMINATING:
@@ -298,7 +297,7 @@ def recorded_blocker(subject: Subject, conditions: Observations, operation: str)
     Only an attempt shows whether a Job can start, so `captf` reports this result and does not repeat the checks.
     """
     deleting, job = conditions.get(types.DELETING), conditions.get(condition_type(operation))
-    if deleting is not None and deleting.cause in (NO_CREDENTIALS, TERMINATING, *DESTROY_HOLDS):
+    if deleting is not None and deleting.cause in (causes.NO_CREDENTIALS, TERMINATING, *DESTROY_HOLDS):
         return Blocker(deleting.cause, deleting.detail)
     if job is None or job.job or job.status == types.TRUE:
         return None

@@ -78,11 +78,8 @@ class Dependent:
     owned: bool = True
 
 
-#: The cause of a pool's `WaitingForDrain` once a drain has lasted longer than `BLOCKED_DRAIN_MINUTES`.
-DRAIN_BLOCKED: Final = "DrainBlocked"
-#: Cluster API reports the deletion of a Machine as stuck after the same time.
+#: A drain counts as blocked after this time, after which Cluster API also reports the deletion of a Machine as stuck.
 BLOCKED_DRAIN_MINUTES: Final = 15
-NO_CREDENTIALS: Final = "WaitingForCredentials"
 TERMINATING: Final = causes.NAMESPACE_TERMINATING
 NO_INPUTS: Final = reasons.DURABLE_INPUTS_MISSING
 TOO_LARGE: Final = reasons.INPUTS_TOO_LARGE
@@ -96,7 +93,7 @@ def credentials_blocker(condition: Observation) -> Blocker:
     if condition.message:
         detail += f": {condition.message}"
     return Blocker(
-        NO_CREDENTIALS, detail, refusal=condition.message if condition.reason in REFUSALS else None
+        causes.NO_CREDENTIALS, detail, refusal=condition.message if condition.reason in REFUSALS else None
     )
 
 

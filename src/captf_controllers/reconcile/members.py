@@ -39,7 +39,7 @@ from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.json_paths import at
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.data_disks import MembersWithDisks
-from captf_controllers.observe.evidence import BLOCKED_DRAIN_MINUTES, DRAIN_BLOCKED, Evidence
+from captf_controllers.observe.evidence import BLOCKED_DRAIN_MINUTES, Evidence
 from captf_controllers.pool import member_facts, scaling_and_rollout
 from captf_controllers.pool.machines import deletion_timeouts, is_owned
 from captf_controllers.pool.member_client import MemberClient
@@ -183,7 +183,7 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
     return Blocker(
         reasons.WAITING_FOR_DRAIN,
         scaling_and_rollout.summarize(list(map(waiting_for_drain, waiting))),
-        cause=DRAIN_BLOCKED if scope.now - began >= timedelta(minutes=BLOCKED_DRAIN_MINUTES) else "",
+        cause=causes.DRAIN_BLOCKED if scope.now - began >= timedelta(minutes=BLOCKED_DRAIN_MINUTES) else "",
     )
 
 

@@ -21,6 +21,14 @@ def test_nothing_heavy_is_imported(words: str) -> None:
     assert not imported & {*HEAVY, "importlib.metadata", "email"}
 
 
+def test_top_does_not_import_the_evidence_of_a_reconcile() -> None:
+    """That module and its imports would add a third to the command's time."""
+    command = [sys.executable, "-Ximporttime", "-c", "import captf_controllers.cli.screens.top"]
+    imported = subprocess.run(command, capture_output=True, text=True, check=True).stderr.split()
+    assert "captf_controllers.advice.classification" in imported
+    assert "captf_controllers.observe.evidence" not in imported
+
+
 @pytest.mark.parametrize(
     ("arguments", "message"),
     [

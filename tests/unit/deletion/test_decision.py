@@ -8,6 +8,7 @@ from typing import Any, cast
 import pytest
 
 from captf_controllers.advice import messages
+from captf_controllers.api import causes
 from captf_controllers.api.reasons import CRD_DELETED, LEFT_BEHIND, RUNNER_MISMATCH, SIDE_EFFECTS
 from captf_controllers.deletion import decision
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step
@@ -15,7 +16,6 @@ from captf_controllers.deletion.facts import Facts
 from captf_controllers.deletion.waits import Wait
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.observe.evidence import (
-    DRAIN_BLOCKED,
     TERMINATING,
     Dependent,
     Subject,
@@ -260,7 +260,7 @@ def test_order_of_the_checks(situation: str) -> None:
         (NO_SLOT, None, False),
         (NO_SLOT, FAILED, True),
         (MIRROR_FAILED, None, True),
-        (Blocker("WaitingForDrain", "a budget blocks the drain", cause=DRAIN_BLOCKED), None, True),
+        (Blocker("WaitingForDrain", "a budget blocks the drain", cause=causes.DRAIN_BLOCKED), None, True),
     ],
 )
 def test_blocked_start_offers_an_abandon_exactly_if_it_would_take_effect(

@@ -17,6 +17,7 @@ from tests.unit.deletion.test_decision import FAILED, STARTABLE, Situation, deci
 
 from captf_controllers.advice.catalog import options_for
 from captf_controllers.advice.recovery import context_of
+from captf_controllers.api import causes
 from captf_controllers.api.causes import AWAITING_RESCUE
 from captf_controllers.api.reasons import SIDE_EFFECTS
 from captf_controllers.contract.rendering import Files
@@ -29,7 +30,6 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import DurableInputs
 from captf_controllers.ledger.unfinished import Progress
 from captf_controllers.observe.evidence import (
-    NO_CREDENTIALS,
     NO_INPUTS,
     TERMINATING,
     TOO_LARGE,
@@ -48,7 +48,7 @@ UID = "5f1d3c2a-0000-4000-8000-00000000000a"
 RETAIN = "spec.deletionPolicy: Retain"
 ABANDON = f"captf.io/abandon-infrastructure={UID}"
 CONFIRM_DESTROY = re.compile(f"captf.io/destroy-infrastructure={UID}(?!/allow-missing)")
-CAUSES = (NO_CREDENTIALS, TERMINATING, NO_INPUTS)
+CAUSES = (causes.NO_CREDENTIALS, TERMINATING, NO_INPUTS)
 #: Each step occurs at most once: dependents, adoption, restore, side effect, drain, destroy, backoff, cleanup.
 MAX_STEPS = 8
 

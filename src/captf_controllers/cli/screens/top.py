@@ -46,9 +46,9 @@ from captf_controllers.cli.screens.canvas import (
     wrapped,
 )
 from captf_controllers.cli.screens.keyboard import has_keyboard, wait_for_key
-from captf_controllers.cli.state_retained import retained_keys
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.why.diagnosis import age
+from captf_controllers.observe.retained_states import retained_keys
 from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import Kind, Object, format_time, labels_of, name_of, namespace_of
 
