@@ -12,7 +12,7 @@ from datetime import datetime, timedelta
 from tests.chaos.job_histories.jobs import Job
 from tests.chaos.job_histories.platform import Platform, Resource, attributes_in
 from tests.chaos.known_issues import KnownIssue
-from tests.chaos.simulated_module import TYPE_WITH_MAC
+from tests.chaos.simulated_module import STRANGER, TYPE_WITH_MAC
 
 from captf_controllers.json_paths import at, list_at
 from captf_controllers.runner.plan.missing import resource_id
@@ -61,8 +61,16 @@ class Promises:
         self, job: Job, before: Object, resources: Collection[Resource], noted: Collection[str]
     ) -> None:
         """Check a finished Job. `resources` are those that the state had `before` it."""
-        for resource in job.acted_on:
-            if job.is_in_account and resource.is_reused and not resource.is_hidden:
+        # The harm is done once a state has accepted the other name, because no later Job can see a difference.
+        accepted = _strangers_in(job.state)
+        for resource in resources:
+            is_changed = (
+                job.is_in_account
+                and resource in job.acted_on
+                and resource.is_reused
+                and not resource.is_hidden
+            )
+            if (is_changed or resource.id in accepted) and resource.id not in _strangers_in(before):
                 self._check_change_of_stranger(resource)
         remaining = {one["id"] for one in attributes_in(job.state).values()}
         for resource in resources:
@@ -157,6 +165,10 @@ class Promises:
         """A check does not begin to report the instance of a Ready Node as gone."""
         if resource.is_instance and _is_ready(resource) and _is_gone(resource, job.state):
             assert _is_gone(resource, before), f"the check reports that {resource.address} is gone"
+
+
+def _strangers_in(state: Object) -> set[str]:
+    return {one["id"] for one in attributes_in(state).values() if one["name"] == STRANGER}
 
 
 def _is_gone(instance: Resource, state: Object) -> bool:
