@@ -213,3 +213,22 @@ def test_member_that_was_missed_before_a_restore_is_replaced(module_env: Checked
     fleet.wait_for("the member is removed", lambda: ref not in fleet.members or is_applying(fleet), 900)
     fleet.without_digest.clear()  # An apply never falls back to the tag.
     fleet.wait_until_pool_is_complete(within=900)
+
+
+def test_failed_apply_does_not_remove_a_missed_member(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
+    cloud = module_env.cloud
+    ref = fleet.members[0]
+    resources = cloud.tracked(ref)
+    cloud.offline.update(resources)
+    fleet.wait_for("a check misses the server", lambda: ref in cloud.misses, 600)
+    delete_digest(fleet, ref)
+    push_tag_again(fleet, ref)
+    fail_next_job(fleet, ref)  # The second check fails, so the miss stays unconfirmed.
+    resize_pool(fleet, ref)
+    fleet.wait_for("an apply starts", lambda: is_applying(fleet), 900)
+    cloud.offline.clear()
+    fleet.wait_for("the apply fails to pull its image", lambda: not is_applying(fleet), 900)
+    end_faults(fleet)
+    fleet.wait_until_pool_is_complete(within=3 * BACKOFF_SECONDS)
+    assert cloud.tracked(ref) == resources

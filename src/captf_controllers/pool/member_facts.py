@@ -134,11 +134,11 @@ class PoolFacts:
         }
         found |= self.applied_members
         if self.attempted is not None:  # An apply that failed may still have removed some members.
-            found = {name: value for name, value in found.items() if not self._was_removed(name)}
+            found = {name: value for name, value in found.items() if not self.was_removed(name)}
         found |= self.attempted_members
         return {name: value for name, value in found.items() if names.is_member_name(self.name, name)}
 
-    def _was_removed(self, member: str) -> bool:
+    def was_removed(self, member: str) -> bool:
         """Return whether an incomplete apply has removed the member. Resources that a check missed may still exist."""
         return self.has_no_resources(member) and member not in self._members_with_missing
 
