@@ -332,7 +332,9 @@ def change_identity(env: CheckedEnvironment, ref: ObjectRef, account: str = OTHE
         env.add_identity(OTHER_IDENTITY)
     _set_key(env, OTHER_IDENTITY, f"{account}:second-identity")
     patch(env, CLUSTER_REF, {"spec": {"identityRef": {"name": OTHER_IDENTITY}}})
-    _approve_for_destroy(env, [CLUSTER_REF], identity=names.credential_mirror(OTHER_IDENTITY))
+    mirror = names.credential_mirror(OTHER_IDENTITY)
+    env.cloud.proposed.add((CLUSTER_REF, "identity", mirror))
+    _approve_for_destroy(env, [CLUSTER_REF], identity=mirror)
 
 
 def replace_key(env: CheckedEnvironment, ref: ObjectRef, account: str, region: str = "") -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.chaos import actions, starting_points
+from tests.chaos import actions, deletion_events, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.cloud_environment import is_finished
@@ -529,3 +529,19 @@ def test_renamed_vm_that_a_wrong_key_has_missed_is_never_left_running(
     assert bool(env.cloud.tracked(MACHINE_REF)) != has_cluster
     if not has_cluster:
         assert "under its stored name" in env.condition(*MACHINE_REF, "ApplyJobSucceeded")["message"]
+
+
+def test_plan_job_previews_a_change_of_the_identity(env: CheckedEnvironment) -> None:
+    """A user approves the plan of the apply, so both Jobs use the identity in the spec."""
+    starting_points.reset(env, starting_points.cluster_ready)
+    state = env.state_of(CLUSTER_REF)
+    deletion_events.require_approvals(env, CLUSTER_REF)
+    actions.change_identity(env, CLUSTER_REF, actions.HOME_ACCOUNT)
+    env.settle(*CLUSTER_REF)
+    job = env.running_job(CLUSTER_REF.name, op="plan")
+    env.runner.finish(job)
+    env.checked_reconcile(CLUSTER_REF)
+    values = env.run_of(job).values
+    assert values is not None
+    assert values.identity == names.credential_mirror(actions.OTHER_IDENTITY)
+    assert env.state_of(CLUSTER_REF) == state
