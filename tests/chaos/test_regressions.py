@@ -545,3 +545,14 @@ def test_plan_job_previews_a_change_of_the_identity(env: CheckedEnvironment) -> 
     assert values is not None
     assert values.identity == names.credential_mirror(actions.OTHER_IDENTITY)
     assert env.state_of(CLUSTER_REF) == state
+
+
+def test_abandon_names_a_crd_that_was_deleted_after_the_object(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.all_ready)
+    actions.abandon(env, MACHINE_REF, "uid")
+    with env.manager_down():
+        actions.delete(env, MACHINE_REF)
+        actions.delete_crd(env, MACHINE_REF)
+    env.checked_reconcile(MACHINE_REF)
+    (event,) = env.events.of("InfrastructureAbandoned")
+    assert "(Paused CRDDeleted)" in event["note"]

@@ -6,11 +6,13 @@ from tests.chaos.cloud import CLUSTER_REF
 from tests.chaos.cloud_environment import CloudEnvironment
 from tests.chaos.deletion_rules import facts
 from tests.chaos.invariants import Reconcile
+from tests.support.environment import KINDS
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import ledger_keys, names
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_runtime.objects import (
+    CUSTOM_RESOURCE_DEFINITION,
     SECRET,
     Object,
     annotations_of,
@@ -148,6 +150,8 @@ def _causes(env: CloudEnvironment, reconcile: Reconcile, obj: Object) -> dict[st
     lacks_credentials |= ref != CLUSTER_REF and lacks_inputs and not (cluster and env.has_owner(cluster))
     has_failed = any(run.outcome != "interrupted" for run in facts.destroys_of(env, ref, obj))
     was_not_requested = uid_of(obj) not in env.cloud.requested_deletions or facts.is_side_effect(obj)
+    # A terminating CRD also holds a requested deletion. The first reconcile can abandon it before it reports the hold.
+    crd = env.peek(CUSTOM_RESOURCE_DEFINITION, KINDS[ref.kind].resource, "")
     return {
         "StateReadable ": is_in_doubt,
         "the last destroy failed: ApplyJobSucceeded ": has_failed,
@@ -156,6 +160,7 @@ def _causes(env: CloudEnvironment, reconcile: Reconcile, obj: Object) -> dict[st
         "the destroy cannot start: the applied values": lacks_inputs or env.cloud.was_restored,
         "the destroy cannot start: the drain of its members": any(map(env.is_draining, env.cloud.nodes)),
         "clusterctl move may have left": was_not_requested or not env.has_owner(obj),
+        "Paused CRDDeleted": is_deleting(crd or {}),
         "Paused ": was_not_requested or env.cloud.was_restored,
     }
 
