@@ -13,6 +13,7 @@ These invariants hold even if a manager crashes between any two requests, or two
   the Job does not exist, and at the latest 15 minutes after the Job's deadline. If the acquire time is in the future,
   the age is measured from when this process first saw that version of the lease, which never overestimates it.
   The exception is a pod whose Node has not confirmed its deletion (`jobs.stranded`), because it may still run.
+  A Job has no deadline until Kubernetes starts it, which can be hours later after an outage or an etcd restore.
 * A Job that cannot start does not block other objects. An object that waits for it at the gate stops it with
   `jobs.stuck.stop_if_blocking`.
 
@@ -143,14 +144,17 @@ class Leases:
         if not holder:
             return None
         age = now - (since if since <= now else self.memory.first_seen(lease, now))
-        expired = age.total_seconds() > (lease["spec"].get("leaseDurationSeconds") or 3600 + _BEYOND_DEADLINE)
+        duration = lease["spec"].get("leaseDurationSeconds") or 3600 + _BEYOND_DEADLINE
+        expired = age.total_seconds() > duration
         if not names.is_valid_job_name(holder):
             # The holder is not a valid Job name, so it was set by hand. A GET for it would fail in every reconcile.
             return None if expired or age > GRACE else LiveLease(holder)
-        if not expired:
-            job = self.job(holder)
-            if not (job.is_finished if job else age > GRACE):
-                return LiveLease(holder)
+        job = self.job(holder)
+        if expired and job:
+            # Kubernetes counts the deadline from the Job's start, which can be much later than the acquire time.
+            expired = (now - job.started).total_seconds() > duration if job.started else job.is_finished
+        if not expired and not (job.is_finished if job else age > GRACE):
+            return LiveLease(holder)
         pods = list_pods(self.client, self.owner.namespace, holder)
         if stranded := find_stranded_pod(holder, pods, now):
             return LiveLease(holder, stranded)

@@ -119,6 +119,18 @@ def test_lease_is_held_until_job_and_pod_end_or_it_expires(api, dated, outcome, 
     assert api.holders() == ["next"]
 
 
+def test_lease_of_a_job_that_starts_late_expires_after_the_deadline_of_that_job(api):
+    leases = api.held().leases
+    api.put(JOB, job_object() | {"status": {}})
+    api.time.advance(9000)
+    assert leases.machine_operations() == [NAME]
+    api.put(JOB, job_object() | {"status": {"startTime": at(9000).isoformat()}})
+    api.time.advance(4500)
+    assert leases.machine_operations() == [NAME]
+    api.time.advance(1)
+    assert leases.machine_operations() == []
+
+
 def test_read_error_is_raised_and_a_lease_without_a_holder_is_free(api):
     leases = api.held().leases
     api.put(JOB, job_object(outcome="Failed"))
