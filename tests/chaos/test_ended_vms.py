@@ -71,6 +71,10 @@ def edit_module(fleet: Fleet, ref: ObjectRef) -> None:
     fleet.env.patch(*POOL_REF, {"spec": {"source": {"image": image}}})
 
 
+def add_member(fleet: Fleet, ref: ObjectRef) -> None:
+    machine_pool.scale(fleet.env, len(fleet.members) + 1)
+
+
 def fail_creation(fleet: Fleet, ref: ObjectRef) -> ObjectRef:
     """Add a worker whose server boots, although its provider reports a failure."""
     added = fleet.add_machine()
@@ -144,6 +148,21 @@ def test_worker_recovers_from_a_failed_creation_but_a_member_of_etcd_waits(
     fleet.run(1500)
     assert [run for run in [*module_env.cloud.runs.values()][jobs:] if run.ref == joined] == []
     assert apply_condition(fleet, joined) == WAITS
+
+
+@pytest.mark.parametrize(("change", "retries"), [(renew_token, 0), (edit_module, 1), (add_member, 1)])
+def test_new_token_alone_does_not_end_the_backoff_of_a_pool(
+    module_env: CheckedEnvironment, change: Event, retries: int
+) -> None:
+    fleet, runs = Fleet(module_env, PLAIN_VMS, size=0, members=2), module_env.cloud.runs
+    edit_module(fleet, POOL_REF)
+    fail_next_job(fleet, POOL_REF)
+    fleet.wait_for("the apply fails", lambda: apply_condition(fleet, POOL_REF) == "False/ApplyFailed", 60)
+    before = len(runs)
+    change(fleet, POOL_REF)
+    check(fleet, POOL_REF)
+    assert [run.op for run in [*runs.values()][before:]].count("apply") == retries
+    fleet.wait_for("the retry succeeds", lambda: apply_condition(fleet, POOL_REF).startswith("True"), 90)
 
 
 def join_after_a_miss(fleet: Fleet) -> ObjectRef:

@@ -215,7 +215,7 @@ def backoff_for(
     if not remaining or not failures.used:
         return remaining
     wanted, (last, *earlier) = next_fingerprints(), failures.used
-    if last.needs_new_job(wanted):
+    if last.ends_backoff(wanted):
         return 0.0
     if not last.credentials_changed(wanted):
         return remaining

@@ -59,6 +59,7 @@ class JobFingerprints(msgspec.Struct, frozen=True, omit_defaults=True):
     key: str = ""  # The versions of the credentials, and of the other Secrets and ConfigMaps of the pod.
     accepted: str = ""  # The access that the cluster had accepted, if the Job can depend on it.
     corrected: bool = False  # The Job is a destroy that runs the image of a partly applied upgrade.
+    lasting: str = ""  # For a pool with Machines, `inputs` without the bootstrap data.
 
     def module_changed(self, other: JobFingerprints) -> bool:
         """Return whether the module image or an input differs."""
@@ -70,6 +71,15 @@ class JobFingerprints(msgspec.Struct, frozen=True, omit_defaults=True):
         New credentials do not, because a pod reads them when it starts.
         """
         return self.module_changed(other) or _differ(self.pod, other.pod)
+
+    def ends_backoff(self, other: JobFingerprints) -> bool:
+        """Return whether a setting other than the credentials changed in a way that may fix a failure.
+
+        A pool with Machines gets a new bootstrap token every few minutes, so that change does not count.
+        """
+        if self.lasting and self.lasting == other.lasting:
+            other = msgspec.structs.replace(other, inputs=self.inputs)
+        return self.needs_new_job(other)
 
     def credentials_changed(self, other: JobFingerprints) -> bool:
         """Return whether the version of the credentials differs."""
