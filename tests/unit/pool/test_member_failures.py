@@ -1,0 +1,48 @@
+"""A failed apply counts against a member only if leaving that member out of the next apply ends nothing."""
+
+from __future__ import annotations
+
+import json
+from datetime import UTC, datetime
+
+import pytest
+
+from captf_controllers.contract.rendering import Files
+from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.pool.member_facts import FailedApply, PoolFacts
+from captf_controllers.pool.member_view import MemberView
+
+MEMBER = "workers-bbbbb"
+PROVIDER_ID = "cloud://1"
+VM = f'module.role.server.member["{MEMBER}"]'
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_error_for_a_missed_vm_is_a_failure_only_after_the_second_check(*, is_confirmed: bool) -> None:
+    tfvars = json.dumps({"captf_members": {MEMBER: {}}}).encode()
+    inputs = RunInputs(Files(b"{}", tfvars), "hash", "image", "identity", "kind", "job")
+    pool = PoolFacts(
+        name="workers",
+        has_members=True,
+        machine_pool={},
+        cluster_domains=(),
+        applied=inputs,
+        attempted=inputs,
+        has_applied_state=True,
+        apply_incomplete=True,
+        instances={},
+        failed_apply=FailedApply("job", resources=[f"{VM}: connection refused"]),
+        addresses=[],
+        missing=[VM],
+        unconfirmed_ids=() if is_confirmed else [PROVIDER_ID],
+    )
+    member = {
+        "metadata": {"name": MEMBER},
+        "spec": {"poolName": "workers", "providerID": PROVIDER_ID},
+        "status": {"initialization": {"provisioned": True}},
+    }
+    machine = {"metadata": {}, "status": {"conditions": [{"type": "NodeReady", "status": "Unknown"}]}}
+
+    view = MemberView(obj=member, machine=machine, pool=pool, now=datetime(2026, 1, 1, tzinfo=UTC))
+
+    assert (view.failure is not None) == is_confirmed
