@@ -15,8 +15,12 @@ from tests.chaos import actions, deletion_events, starting_points
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, ObjectRef
 from tests.chaos.cloud_environment import kind_of
+from tests.chaos.deletion_rules import facts
 from tests.chaos.profile import chaos_profile
 from tests.support.environment import TEAM
+
+from captf_controllers.api.storage_keys import STATE_BACKUP_SERIAL
+from captf_runtime.objects import annotations_of
 
 #: An action, and the choices for each of its remaining arguments.
 Event = tuple[Callable[..., None], *tuple[list[Any], ...]]
@@ -182,3 +186,18 @@ def test_random_deletions_follow_the_rules(module_env: CheckedEnvironment, seed:
         env.collect_garbage()
         actions.recreate_identity(env, ref)
     deletion_events.sweep(env, ref)
+
+
+@pytest.mark.parametrize(("lag", "kept"), [(0, [2, 3, 4, 5, 6]), (3, [3, 4, 5, 6, 7])])
+def test_backups_are_pruned_only_until_the_cache_shows_the_deletion(
+    env: CheckedEnvironment, lag: int, kept: list[int]
+) -> None:
+    starting_points.cluster_ready(env)
+    for size in range(11, 16):
+        actions.change_size(env, CLUSTER_REF, size)
+        run_jobs(env, CLUSTER_REF, 61)
+    env.cache.lag({CLUSTER_REF.kind: lag})
+    actions.delete(env, CLUSTER_REF)
+    env.checked_reconcile(CLUSTER_REF)
+    backups = filter(facts.is_backup, env.secrets_of(CLUSTER_REF))
+    assert sorted(int(annotations_of(one)[STATE_BACKUP_SERIAL]) for one in backups) == kept

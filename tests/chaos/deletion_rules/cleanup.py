@@ -14,6 +14,7 @@ from captf_controllers.api import labels, names
 from captf_controllers.api.finalizers import STATE_PROTECTION
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
 from captf_controllers.api.references import pool_member_of
+from captf_controllers.api.storage_keys import STATE_BACKUP_SET
 from captf_runtime.objects import (
     LEASE,
     ROLE_BINDING,
@@ -21,6 +22,7 @@ from captf_runtime.objects import (
     SERVICE_ACCOUNT,
     Kind,
     Object,
+    annotations_of,
     has_finalizer,
     is_deleting,
     labels_of,
@@ -31,6 +33,8 @@ from captf_runtime.objects import (
 SWEPT_KINDS = SERVICE_ACCOUNT, ROLE_BINDING, LEASE
 #: The name of the RoleBinding, and of the ServiceAccount that all Jobs of the simulation run as.
 RUNNER = "captf-runner"
+#: The default of `--state-backups`.
+KEPT_BACKUPS = 5
 
 
 def _is_managed(obj: Object) -> bool:
@@ -85,10 +89,18 @@ def check_cleanup_is_complete(env: CloudEnvironment, reconcile: Reconcile) -> No
 
 
 def check_deletion_keeps_the_backups(env: CloudEnvironment, reconcile: Reconcile) -> None:
-    """Neither a hold nor the cleanup deletes a state backup."""
-    if is_deleting(reconcile.before or {}):
-        lost = [name_of(one) for one in reconcile.deleted(env, SECRET) if facts.is_backup(one)]
-        assert not lost, f"the deletion has deleted the backups {lost}"
+    """Neither a hold nor the cleanup deletes a state backup.
+
+    Until its cache shows the deletion, the manager still prunes the backups that exceed `--state-backups`.
+    """
+    if not is_deleting(reconcile.before or {}):
+        return
+    lost = [name_of(one) for one in reconcile.deleted(env, SECRET) if facts.is_backup(one)]
+    if reconcile.cached and not is_deleting(reconcile.cached):
+        left = [one for one in env.secrets_of(reconcile.ref) if facts.is_backup(one) and not is_deleting(one)]
+        if len({annotations_of(one)[STATE_BACKUP_SET] for one in left}) >= KEPT_BACKUPS:
+            return
+    assert not lost, f"the deletion has deleted the backups {lost}"
 
 
 def check_released_object_leaves_the_mirror(env: CloudEnvironment, reconcile: Reconcile) -> None:
