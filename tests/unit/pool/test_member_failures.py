@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 
+from captf_controllers.api.annotations import SKIP_REMEDIATION
 from captf_controllers.contract.rendering import Files
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.pool.member_facts import FailedApply, PoolFacts
@@ -15,10 +16,15 @@ from captf_controllers.pool.member_view import MemberView
 MEMBER = "workers-bbbbb"
 PROVIDER_ID = "cloud://1"
 VM = f'module.role.server.member["{MEMBER}"]'
+DISK = f'module.role.disk.member["{MEMBER}"]'
 
 
+@pytest.mark.parametrize("found", [[], [DISK]])
+@pytest.mark.parametrize("is_exempt", [False, True])
 @pytest.mark.parametrize("is_confirmed", [False, True])
-def test_error_for_a_missed_vm_is_a_failure_only_after_the_second_check(*, is_confirmed: bool) -> None:
+def test_error_for_a_missed_vm_is_a_failure_only_if_the_member_may_be_replaced(
+    found: list[str], *, is_exempt: bool, is_confirmed: bool
+) -> None:
     tfvars = json.dumps({"captf_members": {MEMBER: {}}}).encode()
     inputs = RunInputs(Files(b"{}", tfvars), "hash", "image", "identity", "kind", "job")
     pool = PoolFacts(
@@ -32,7 +38,7 @@ def test_error_for_a_missed_vm_is_a_failure_only_after_the_second_check(*, is_co
         apply_incomplete=True,
         instances={},
         failed_apply=FailedApply("job", resources=[f"{VM}: connection refused"]),
-        addresses=[],
+        addresses=found,
         missing=[VM],
         unconfirmed_ids=() if is_confirmed else [PROVIDER_ID],
     )
@@ -41,8 +47,11 @@ def test_error_for_a_missed_vm_is_a_failure_only_after_the_second_check(*, is_co
         "spec": {"poolName": "workers", "providerID": PROVIDER_ID},
         "status": {"initialization": {"provisioned": True}},
     }
-    machine = {"metadata": {}, "status": {"conditions": [{"type": "NodeReady", "status": "Unknown"}]}}
+    machine = {
+        "metadata": {"annotations": {SKIP_REMEDIATION: ""} if is_exempt else {}},
+        "status": {"nodeRef": {"name": MEMBER}, "conditions": [{"type": "NodeReady", "status": "Unknown"}]},
+    }
 
     view = MemberView(obj=member, machine=machine, pool=pool, now=datetime(2026, 1, 1, tzinfo=UTC))
 
-    assert (view.failure is not None) == is_confirmed
+    assert (view.failure is not None) == (is_confirmed and not is_exempt)
