@@ -378,12 +378,16 @@ class Workload:
         if self.kind == TERRAFORM_MACHINE:
             self.tenant.release_machine(self.name)
 
-    def wait_event(self, reason: str) -> str:
-        """Wait for the only event with this reason, and return its note."""
-        (event,) = self.tenant.wait(
-            lambda: self.tenant.events(self.name, reason), f"{self.name} has a {reason} event"
+    def wait_event(self, reason: str, containing: str = "") -> str:
+        """Wait for the only event with this reason and this text in its note, and return the note."""
+        notes = self.tenant.wait(
+            lambda: [
+                one["note"] for one in self.tenant.events(self.name, reason) if containing in one["note"]
+            ],
+            f"{self.name} has a {reason} event",
         )
-        return event["note"]
+        assert len(notes) == 1, notes
+        return notes[0]
 
     # Stored data
 

@@ -160,7 +160,8 @@ def test_shared_vm_is_reported_and_survives_the_advice(user: Administrator) -> N
     user.hypervisor.inject("m2", "shared")
     second = user.machine("m2")
     second.wait_ready()
-    assert "also belongs to TerraformMachine m1" in second.wait_event("ConditionChanged")
+    # A temporary problem of any other condition has an event with the same reason.
+    second.wait_event("ConditionChanged", containing="also belongs to TerraformMachine m1")
     assert user.hypervisor.vms() == {100: "m2"}
 
     assert "Deleting either Machine can drain" in user.why(first)["findings"][0]["message"]
