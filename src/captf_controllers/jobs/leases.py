@@ -158,6 +158,8 @@ class Leases:
         pods = list_pods(self.client, self.owner.namespace, holder)
         if stranded := find_stranded_pod(holder, pods, now):
             return LiveLease(holder, stranded)
+        if expired and not job:  # Only its pods still show when a deleted Job has started.
+            expired = all((now - pod.created).total_seconds() > duration for pod in pods)
         return None if expired or all(pod.ended for pod in pods) else LiveLease(holder)
 
     def live(self, name: str = "") -> LiveLease | None:

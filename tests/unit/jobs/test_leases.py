@@ -131,6 +131,15 @@ def test_lease_of_a_job_that_starts_late_expires_after_the_deadline_of_that_job(
     assert leases.machine_operations() == []
 
 
+def test_deleted_job_that_started_late_holds_its_lease_until_its_pod_ends(api):
+    leases = api.held().leases
+    api.time.advance(9000)
+    api.put(POD, pod_object(phase="Running", created=9000))
+    assert leases.machine_operations() == [NAME]
+    api.put(POD, pod_object(phase="Failed", created=9000))
+    assert leases.machine_operations() == []
+
+
 def test_read_error_is_raised_and_a_lease_without_a_holder_is_free(api):
     leases = api.held().leases
     api.put(JOB, job_object(outcome="Failed"))
