@@ -320,3 +320,36 @@ def test_destroy_without_a_refresh_does_not_take_a_gateway_for_the_moved_vm() ->
     assert not history.run("destroy").succeeded
     history.wait_ten_minutes(vm)
     assert history.manager.missing.has_moved
+
+
+@pytest.mark.parametrize("vm_type", [*VM_TYPES, "cloud_instance"])
+def test_apply_does_not_create_the_vm_of_a_returned_node_that_only_applies_have_missed(vm_type: str) -> None:
+    history = History(random.Random(0), Module("pool", vm_type))
+    vm, _, other_vm, _ = history.platform.resources.values()
+    history.stop_and_hide(vm)
+    history.stop_vm(other_vm)
+    history.wait_ten_minutes(vm)
+    assert not history.run("apply").succeeded
+    assert listed_in(history.state) == [vm.address]
+    history.earlier_state = history.state
+
+    history.start_vm(vm)
+    assert not history.run("apply").succeeded
+    history.show_all(vm)
+    assert vm in history.run("apply").acted_on
+
+
+def test_check_ends_the_wait_for_another_resource_of_a_returned_node() -> None:
+    history = History(random.Random(0), Module("pool", UNKNOWN_TYPE))
+    vm, _, other_vm, _ = history.platform.resources.values()
+    extra = history.platform.create("acme_licence.main", vm.node)
+    history.state = history.platform.first_state()
+    history.delete(extra)
+    history.stop_vm(vm)
+    history.stop_vm(other_vm)
+    history.wait_ten_minutes(vm)
+    assert not history.run("apply").succeeded
+    history.start_vm(vm)
+    history.wait_ten_minutes(vm)
+
+    assert [history.run(op).succeeded for op in ("apply", "refresh", "apply")] == [False, True, True]
