@@ -16,7 +16,7 @@ from tests.chaos.test_overlapping_faults import (
     power_on,
     restore_management_cluster,
 )
-from tests.chaos.test_workflows import BACKOFF_SECONDS, check
+from tests.chaos.test_workflows import BACKOFF_SECONDS, check, reboot_host
 
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.jobs.views import view_job
@@ -53,6 +53,19 @@ def test_failed_check_restarts_the_wait_for_a_second_check(fleet: Fleet) -> None
     fleet.run(2 * CONFIRM_SECONDS)
     assert fleet.members == members
     assert not fleet.env.cloud.excused
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_check_in_the_same_second_as_a_failed_one_confirms_no_miss(fleet: Fleet, is_deleted: bool) -> None:
+    ref = fleet.members[0]
+    if is_deleted:
+        actions.delete_by_hand(fleet.env, ref, "server")
+    power_off(fleet, ref)
+    reboot_host(fleet, ref)  # A check misses the VM, so the one that fails next is the second check.
+    deny_twice(fleet, ref)
+    assert ref in fleet.members
+    fleet.run(2 * CONFIRM_SECONDS)
+    assert (ref not in fleet.members) == is_deleted
 
 
 def test_deleted_member_is_replaced_after_a_failed_check(fleet: Fleet) -> None:

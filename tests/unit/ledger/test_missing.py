@@ -124,6 +124,13 @@ def test_first_successful_check_after_a_failed_one_is_a_first_miss() -> None:
     assert losses.is_instance_lost("id", minute(12))
 
 
+def test_check_with_the_time_of_a_failed_one_neither_ends_nor_restarts_the_wait() -> None:
+    losses = NONE.with_state(["vm"], minute(0), minute(0)).with_instances(["id"], minute(0))
+    losses = losses.after_failed_check(minute(3))
+    assert losses.with_state(["vm"], minute(3), minute(4)) == losses
+    assert not losses.is_instance_lost("id", minute(3))
+
+
 def test_failed_check_does_not_withdraw_a_second_check_that_has_agreed() -> None:
     losses = NONE.with_state(["vm"], minute(0), minute(0)).with_state(["vm"], minute(3), minute(3))
     assert losses.after_failed_check(minute(4)) == losses
