@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
+from functools import partial
+
 import pytest
 from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import POOL_REF, ObjectRef
+from tests.chaos.cloud import POOL_REF, ObjectRef, address_of
 from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.simulated_runner import Effect
 from tests.chaos.test_host_maintenance import rename
 from tests.chaos.test_overlapping_faults import (
     delete_digest,
@@ -106,13 +109,11 @@ def test_applies_confirm_a_deleted_vm_if_every_check_fails(fleet: Fleet) -> None
     actions.delete_by_hand(env, ref, "server")
     scale_out_while_the_second_check_fails(fleet, ref)
 
-    def fail_checks() -> bool:
-        for job in env.unfinished_jobs(POOL_REF):
-            if env.run_of(job).op != "apply" and env.runner.start(job):
-                env.runner.finish(job, "failed")
+    def has_scaled_out() -> bool:
+        fail_checks(fleet)
         return len(env.cloud.tracked(POOL_REF, "server")) == 3
 
-    fleet.wait_for("the pool has scaled out", fail_checks, 5 * CONFIRM_SECONDS)
+    fleet.wait_for("the pool has scaled out", has_scaled_out, 5 * CONFIRM_SECONDS)
 
 
 def test_deleted_member_is_replaced_although_every_drift_check_fails(fleet: Fleet) -> None:
@@ -242,3 +243,37 @@ def test_member_from_a_failed_apply_stays_until_its_vm_is_destroyed(fleet: Fleet
     fleet.wait_until_destroyed(added, within=2 * BACKOFF_SECONDS)
     assert not fleet.env.cloud.tracked(added)
     assert fleet.members == members
+
+
+def fail_checks(fleet: Fleet) -> bool:
+    """Fail the pool's running check. Return False, so that a wait can call this in each step."""
+    env = fleet.env
+    for job in env.unfinished_jobs(POOL_REF):
+        if env.run_of(job).op != "apply" and env.runner.start(job):
+            env.runner.finish(job, "failed")
+    return False
+
+
+def fail_apply_for_missed_vm(fleet: Fleet, ref: ObjectRef, effect: Effect) -> None:
+    """Let a check miss a stopped server, but not its disk. The server returns, and an apply fails for it."""
+    env = fleet.env
+    power_off(fleet, ref)
+    actions.respond_not_found(env, ref, 600, "server")
+    check(fleet, ref)
+    machine_pool.scale(env, 3)
+    fleet.wait_for("an apply starts", lambda: fail_checks(fleet) or is_applying(fleet), 900)
+    env.cloud.denied.clear()
+    error = f"{address_of('server', ref.name)}: connection refused"
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(env, "finish_job", partial(env.finish_job, errors=(error,)))
+        actions.finish_job(env, POOL_REF, "failed", effect)
+    fleet.run(CONFIRM_SECONDS, until=lambda: fail_checks(fleet))
+
+
+def test_error_for_a_missed_vm_that_the_apply_has_found_does_not_destroy_it(fleet: Fleet) -> None:
+    ref = fleet.members[0]
+    resources = fleet.env.cloud.tracked(ref)
+    fail_apply_for_missed_vm(fleet, ref, "recorded")
+    power_on(fleet, ref)
+    fleet.wait_until_pool_is_complete()
+    assert fleet.env.cloud.tracked(ref) == resources

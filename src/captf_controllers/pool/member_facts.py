@@ -61,6 +61,7 @@ class PoolFacts:
         addresses: the addresses of the resources in the state. They are read only after an incomplete apply, and
             while a member is terminating.
         missing: the addresses of the resources that the last check did not find.
+        published_ids: the pool's `spec.providerIDList`, or None if it is not set.
         unconfirmed_ids: the pool's published provider IDs while a second check has yet to miss these resources too.
         uses_fallback_image: see `Ledger.uses_fallback_image`.
         with_disks: the members that may have data disks.
@@ -78,6 +79,7 @@ class PoolFacts:
     failed_apply: FailedApply | None
     addresses: Sequence[str] | None
     missing: Collection[str] = ()
+    published_ids: Collection[str] | None = None
     unconfirmed_ids: Collection[str] = ()
     uses_fallback_image: bool = False
     rollout_strategy: RolloutStrategy | None = None

@@ -223,6 +223,7 @@ def _pool_facts(client: Verbs, evidence: Evidence, outputs: OutputsResult | None
         ),
         addresses=addresses,
         missing=missing_in(evidence.state).addresses,
+        published_ids=spec.provider_id_list,
         unconfirmed_ids=frozenset(spec.provider_id_list or ()) if evidence.second_check_time else (),
         uses_fallback_image=evidence.ledger.uses_fallback_image,
         rollout_strategy=spec.rollout_strategy,

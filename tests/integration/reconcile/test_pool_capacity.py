@@ -256,3 +256,17 @@ def test_random_failures_destroy_no_working_instance_and_the_pool_converges(
     pool.run_until_ready(90, seconds=130)
     assert pool.published() == pool.servers.keys() == pool.members().keys()
     assert [one["kubernetes_version"] for one in pool.servers.values()] == [f"v1.{version}.0"] * replicas
+
+
+def test_lost_member_whose_plan_fails_does_not_block_the_pool(harness: Harness) -> None:
+    pool = CloudPool(harness, "plan")
+    pool.start(2, "ab")
+    pool.run_until_ready(seconds=1)
+    (lost,) = (name for name, one in pool.servers.items() if one["failure_domain"] == "a")
+    del pool.servers[lost]
+    pool.full_zones = {"a"}
+    pool.run(12, seconds=61)
+
+    pool.change(replicas=3)
+    pool.run_until_ready()
+    assert pool.zones() == "bbb"
