@@ -277,3 +277,31 @@ def test_error_for_a_missed_vm_that_the_apply_has_found_does_not_destroy_it(flee
     power_on(fleet, ref)
     fleet.wait_until_pool_is_complete()
     assert fleet.env.cloud.tracked(ref) == resources
+
+
+def test_failed_plan_for_a_missed_vm_whose_disk_is_found_does_not_destroy_them(fleet: Fleet) -> None:
+    ref = fleet.members[0]
+    resources = fleet.env.cloud.tracked(ref)
+    fail_apply_for_missed_vm(fleet, ref, "unchanged")
+    power_on(fleet, ref)
+    fleet.wait_until_pool_is_complete()
+    assert fleet.env.cloud.tracked(ref) == resources
+
+
+def test_vm_that_only_an_apply_has_missed_is_not_created_again_after_its_node_returns(fleet: Fleet) -> None:
+    env, members = fleet.env, fleet.members
+    resources = env.cloud.tracked(members[0])
+    for ref in members:
+        power_off(fleet, ref)
+    fleet.run(NODE_SECONDS + 5)
+    fleet.wait_for("no Job runs", lambda: not env.unfinished_jobs(POOL_REF), 100)
+    actions.respond_not_found(env, members[0], 900, "server")
+    machine_pool.scale(env, 3)
+    fleet.wait_for("an apply misses the server", lambda: fail_checks(fleet) or env.cloud.misses, 100)
+    fleet.run(1)
+    for ref in members:
+        power_on(fleet, ref)
+        actions.update_node(env, ref)
+    restore_management_cluster(fleet, POOL_REF)
+    fleet.wait_until_pool_is_complete(within=3 * BACKOFF_SECONDS)
+    assert env.cloud.tracked(members[0]) == resources
