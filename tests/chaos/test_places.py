@@ -107,7 +107,8 @@ def test_change_of_region_waits_for_approval(ready: CheckedEnvironment, target: 
     run_normally(ready, 5, seconds=700)
     [plan] = pending_plans(ready)
     assert (plan["summary"]["missing"], plan["summary"]["changedSettings"]) == (1, "variables.region")
-    assert "variables.region" in ready.condition(*target, "ApplyJobSucceeded")["message"]
+    message = ready.condition(*target, "ApplyJobSucceeded")["message"]
+    assert "(changed: variables.region). If a Node is Ready, an approval may leave" in message
     assert len(ready.jobs(target.name, op="apply")) == 3, "the creation, the first miss and its retry"
     actions.approve_plans(ready, target)
     run_normally(ready, 3)
