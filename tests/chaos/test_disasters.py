@@ -83,6 +83,29 @@ def test_replacement_after_a_restore_without_the_status_keeps_the_finalizer(
     assert env.has_finalizer(ref)
 
 
+@pytest.mark.parametrize("has_owner", [True, False])
+@pytest.mark.parametrize("event", [actions.start_job, actions.lose_response])
+def test_replacement_after_a_restore_keeps_the_record_of_an_unfinished_first_apply(
+    env: CheckedEnvironment, event: Callable[[CheckedEnvironment, ObjectRef], None], has_owner: bool
+) -> None:
+    starting_points.reset(env, starting_points.machine_and_pool_applying)
+    event(env, MACHINE_REF)
+    env.settle(*MACHINE_REF)
+    if not has_owner:
+        actions.start_drain(env, MACHINE_REF)  # Velero does not restore a terminating Machine.
+    actions.restore_backup(env, MACHINE_REF, RestoreOptions())
+    assert bool(owner_references(env.get(*MACHINE_REF))) == has_owner
+    assert not actions.replace_with_manifest(env, MACHINE_REF)
+
+
+def test_removal_of_the_finalizer_during_a_first_apply_is_no_replacement(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.machine_and_pool_applying)
+    actions.delete(env, MACHINE_REF)
+    actions.finish_job(env, MACHINE_REF, "pull-failed")
+    run_normally(env, 2)
+    assert env.object_of(MACHINE_REF) is None
+
+
 @pytest.mark.parametrize("kind", get_args(actions.OwnerKind))
 def test_restore_with_an_old_owner_destroys_nothing(env: CheckedEnvironment, kind: actions.OwnerKind) -> None:
     starting_points.reset(env, starting_points.all_ready)

@@ -32,6 +32,8 @@ WITHOUT_COPY: Final = (
     ledger_keys.RESTORED,
     ledger_keys.UNCONFIRMED_APPLY,
 )
+#: The annotations that may be the only evidence of an apply until the manager has read the state.
+APPLY_EVIDENCE: Final = (START_FRESH, ACCEPT_STATE, ledger_keys.STARTED_APPLY)
 
 _MAX_FAILED_CREATIONS: Final = 20
 _MAX_FAILED_CREATIONS_LENGTH: Final = 4096

@@ -5,20 +5,25 @@ the ledger's annotations. A terminating object would disappear at once, and the 
 state. A live object gets the finalizer back from the manager, and also each annotation that follows from its Secrets.
 
 An admission request does not show whether it is a PUT or a PATCH. A replacement differs from the deliberate removal of
-the finalizer because it also drops the owner references, or the annotation that records an apply.
+the finalizer because it also drops the owner references, or an annotation that records an apply. A restored object
+may have no owner reference, and an unfinished first apply does not set `captf.io/applied-as`.
 """
 
 from __future__ import annotations
 
+from typing import Final
+
 from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import WorkspaceStatus
-from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH, WITHOUT_COPY
+from captf_controllers.ledger.marks import APPLY_EVIDENCE, WITHOUT_COPY
 from captf_controllers.observe.previous import read_previous
 from captf_controllers.webhooks.policy import forbidden
 from captf_runtime.objects import Object, annotations_of, has_finalizer, is_deleting, owner_references
 from captf_runtime.resources import status_of
 from captf_runtime.webhook import Violation
+
+_RECORDS: Final = (*WITHOUT_COPY, *APPLY_EVIDENCE)
 
 
 def check_replacement(kind: str, new: Object, old: Object | None) -> list[Violation]:
@@ -41,13 +46,13 @@ def check_replacement(kind: str, new: Object, old: Object | None) -> list[Violat
 
 
 def _only_records(obj: Object) -> list[str]:
-    """Return the object's annotations that the manager could not write again. Two of them need a readable state.
+    """Return the object's annotations that the manager could not write again. Some of them need a readable state.
 
     After a restore or a move, the status is empty until the owner is verified, so it does not show such a state.
     """
     status = status_of(obj, WorkspaceStatus)
     may_lack_state = not status.state_secret_suffix or read_previous(Owner.of(obj), status).state_held
-    keys = (*WITHOUT_COPY, START_FRESH, ACCEPT_STATE) if may_lack_state else WITHOUT_COPY
+    keys = _RECORDS if may_lack_state else WITHOUT_COPY
     return [key for key in keys if key in annotations_of(obj)]
 
 
@@ -56,7 +61,7 @@ def is_replacement(kind: str, new: Object, old: Object) -> bool:
     finalizer = finalizer_of(kind)
     drops_finalizer = has_finalizer(old, finalizer) and not has_finalizer(new, finalizer)
     drops_owners = bool(owner_references(old)) and not owner_references(new)
-    drops_annotation = START_FRESH in annotations_of(old) and START_FRESH not in annotations_of(new)
+    drops_annotation = any(key in annotations_of(old) and key not in annotations_of(new) for key in _RECORDS)
     return drops_finalizer and (drops_owners or drops_annotation)
 
 
@@ -69,4 +74,5 @@ def replacement_expression(kind: str) -> str:
         return f"has({old}) && '{item}' in {old} && !(has({new}) && '{item}' in {new})"
 
     drops_owners = "has(oldObject.metadata.ownerReferences) && !has(object.metadata.ownerReferences)"
-    return f"{drops('finalizers', finalizer_of(kind))} && ({drops_owners} || {drops('annotations', START_FRESH)})"
+    drops_annotation = " || ".join(drops("annotations", key) for key in _RECORDS)
+    return f"{drops('finalizers', finalizer_of(kind))} && ({drops_owners} || {drops_annotation})"

@@ -706,6 +706,7 @@ def test_only_terminating_objects_can_be_updated_without_a_manager(admission: Ad
 ADDED_METADATA: dict[str, Object] = {
     "owner": {"ownerReferences": [{"apiVersion": "v1", "kind": "ConfigMap", "name": "owner", "uid": "1"}]},
     "annotation": {"annotations": {START_FRESH: "suffix"}},
+    "started apply": {"annotations": {"captf.io/started-apply": "job/suffix/uid"}},
 }
 
 
