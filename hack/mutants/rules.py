@@ -51,8 +51,12 @@ RULES = {
         ),
     ),
     "remediation": Rule(
-        ("remediation.py", "observe/exemptions.py"),
-        ("unit/reconcile/test_exemptions.py", "unit/reconcile/test_remediation.py"),
+        ("remediation.py", "observe/exemptions.py", "pool/moved_members.py"),
+        (
+            "unit/reconcile/test_exemptions.py",
+            "unit/reconcile/test_remediation.py",
+            "unit/pool/test_moved_members.py",
+        ),
     ),
     "move": Rule(
         ("reconcile/move.py", "capi/terminating_machines.py"),

@@ -41,12 +41,14 @@ def test_each_known_issue_has_an_excuse(issue: KnownIssue) -> None:
     assert any(f"KnownIssue.{issue.name}" in path.read_text(encoding="utf-8") for path in others)
 
 
-def test_moved_member_is_lost_only_after_its_node_goes_down(module_env: CheckedEnvironment) -> None:
+def test_moved_member_is_lost_if_its_node_goes_down_within_ten_minutes(
+    module_env: CheckedEnvironment,
+) -> None:
     fleet, cloud = Fleet(module_env, PLAIN_VMS, size=0, members=2), module_env.cloud
     ref = fleet.members[0]
     cloud.migrated.update(cloud.tracked(ref, "server"))
     check(fleet, ref)
-    fleet.run(BACKOFF_SECONDS)
+    fleet.run(CONFIRM_SECONDS)
     assert not cloud.excused
     actions.cut_off_node(module_env, ref, True)
     fleet.wait_for(

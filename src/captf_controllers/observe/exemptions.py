@@ -19,6 +19,10 @@ from captf_runtime.objects import Object, annotations_of, is_deleting, labels_of
 HAS_DATA: Final = "captf.io/data-disks"
 #: The instance has had a Node, but a move or an adoption has left no `nodeRef`. That is no failed first boot.
 LOST_NODE_REF: Final = "captf.io/lost-node-ref"
+#: The Node of a pool's member has outlived the loss of its instance. See `pool.moved_members`.
+HAS_MOVED: Final = "captf.io/moved"
+#: The value of `captf.io/instance-missed` in that case.
+MOVED: Final = "moved"
 #: An exempt Machine needs a person once its Node has been down for this long. A reboot usually takes less.
 EXEMPT_OUTAGE: Final = timedelta(minutes=5)
 
@@ -33,9 +37,16 @@ def is_exempt_for_data(machine: Object) -> bool:
     return annotations_of(machine).get(keys.SKIP_REMEDIATION) == HAS_DATA
 
 
+def has_moved(machine: Object) -> bool:
+    """Return whether the instance of a pool's member runs where no Job finds it."""
+    return annotations_of(machine).get(keys.INSTANCE_MISSED) == MOVED
+
+
 def is_protected(machine: Object, *, has_disks: bool) -> bool:
     """Return whether CAPTF must not have the Machine replaced. This does not wait for its own annotation."""
-    return not is_deleting(machine) and (is_exempt(machine) or _keeps_data(machine, has_disks))
+    if is_deleting(machine):
+        return False
+    return is_exempt(machine) or _keeps_data(machine, has_disks) or _keeps_moved_instance(machine)
 
 
 def exemption_changes(machine: Object, *, has_disks: bool, is_adopted: bool = False) -> dict[str, str | None]:
@@ -56,7 +67,7 @@ def exemption_changes(machine: Object, *, has_disks: bool, is_adopted: bool = Fa
         machine = machine | {"metadata": machine["metadata"] | {"annotations": {**present, **changes}}}
     current = present.get(keys.SKIP_REMEDIATION)
     wanted = _wanted_exemption(machine, has_disks)
-    if current in (None, HAS_DATA, LOST_NODE_REF) and wanted != current:
+    if current in (None, HAS_DATA, HAS_MOVED, LOST_NODE_REF) and wanted != current:
         changes[keys.SKIP_REMEDIATION] = wanted
     return changes
 
@@ -64,6 +75,8 @@ def exemption_changes(machine: Object, *, has_disks: bool, is_adopted: bool = Fa
 def _wanted_exemption(machine: Object, has_disks: bool) -> str | None:
     if _keeps_data(machine, has_disks) and not _awaits_check(machine):
         return HAS_DATA
+    if _keeps_moved_instance(machine) and not _awaits_check(machine):
+        return HAS_MOVED
     has_lost_node_ref = keys.HAD_NODE in annotations_of(machine) and not node_name(machine)
     return LOST_NODE_REF if has_lost_node_ref and not _has_users_request(machine) else None
 
@@ -76,6 +89,10 @@ def _keeps_data(machine: Object, has_disks: bool) -> bool:
     if is_exempt_for_data(machine):
         return True
     return has_disks and (bool(node_name(machine)) or keys.HAD_NODE in present)
+
+
+def _keeps_moved_instance(machine: Object) -> bool:
+    return has_moved(machine) and not _has_users_request(machine)
 
 
 def _has_users_request(machine: Object) -> bool:

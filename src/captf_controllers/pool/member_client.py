@@ -23,6 +23,7 @@ from captf_controllers.pool.member_status import desired_status, ready_condition
 from captf_controllers.pool.member_view import MemberView
 from captf_controllers.remediation import (
     annotate_machine,
+    patch_annotations,
     remediation_annotations,
     update_exemption,
 )
@@ -164,8 +165,11 @@ class MemberClient:
         """Update the exemption of the member's Machine from health checks, and request or withdraw its remediation."""
         if view.machine is None or not view.has_live_machine:
             return
+        machine = view.machine
+        if view.miss_record != annotations_of(machine).get(keys.INSTANCE_MISSED):
+            machine = patch_annotations(self.client, machine, {keys.INSTANCE_MISSED: view.miss_record})
         has_disks = view.has_data_disks
-        machine = update_exemption(self.client, view.machine, has_disks=has_disks)
+        machine = update_exemption(self.client, machine, has_disks=has_disks)
         if ready := ready_condition(view):
             changes = remediation_annotations(machine, policy, ready.reason, samples=0, has_disks=has_disks)
             annotate_machine(self.client, machine, changes, self.events, self.metrics)

@@ -36,6 +36,7 @@ from captf_controllers.contract.inputs import desired_replicas, replicas_problem
 from captf_controllers.contract.outputs import OutputsResult
 from captf_controllers.inputs.build import Inputs, InputsRequest, gather
 from captf_controllers.jobs.blocker import Blocker
+from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.json_paths import at
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.data_disks import MembersWithDisks
@@ -82,6 +83,7 @@ def reconcile_members(scope: Scope) -> Children:
     if scope.deleting or not (pool := _pool_facts(scope.client, scope, scope.outputs.mapped)).has_members:
         return result
     scope.update_status(infrastructure_machine_kind=TERRAFORM_MACHINE_POOL_MACHINE.kind)
+    pool = replace(pool, missed_members=_missed_members(scope), observed_since=scope.observed_since)
     cluster = scope.owners.cluster
     # A foreground deletion deletes the Machines before this object, whose deletion policy may be Retain.
     if not pool.machine_pool or cluster is None or is_deleting(pool.machine_pool) or is_deleting(cluster):
@@ -229,6 +231,11 @@ def _pool_facts(client: Verbs, evidence: Evidence, outputs: OutputsResult | None
         rollout_strategy=spec.rollout_strategy,
         with_disks=MembersWithDisks.of(evidence.ledger) if has_members else MembersWithDisks(),
     )
+
+
+def _missed_members(evidence: Evidence) -> Collection[str] | None:
+    check = evidence.jobs.newest(*BACKGROUND)
+    return check.verification.missed_members if check and check.verification else None
 
 
 def _with_addresses(
@@ -406,12 +413,12 @@ def _latest_silence(views: Collection[MemberView]) -> datetime | None:
 
 
 def _next_deadline(views: Collection[MemberView]) -> float:
-    """Return the seconds until a member's backoff or `minReadySeconds` ends or it needs a person, or else 0."""
+    """Return the seconds until a member's backoff or another of its waits ends, or else 0."""
     return min(
         (
             (time - one.now).total_seconds()
             for one in views
-            for time in (one.retry_at, one.available_at, one.needs_person_at)
+            for time in (one.retry_at, one.available_at, one.needs_person_at, one.outlived_at)
             if time is not None and time > one.now
         ),
         default=0.0,

@@ -75,6 +75,11 @@ class Scope(Results):
     events: list[EventSpec] = field(default_factory=list)
 
     @property
+    def observed_since(self) -> datetime:
+        """The end of the last pause or outage. Right after it, a Machine still has its earlier conditions."""
+        return max(self.reconciling_since, self.previous.pause_changed_at or self.reconciling_since)
+
+    @property
     def emitter(self) -> Events:
         """Emits an event at once, for a change that is already stored on the API server. It never raises."""
         return Events(self.env.recorder, self.obj)

@@ -403,8 +403,10 @@ class Verification:
             report["losses"] = {resource_id(address): address in instances for address in first}
         if self._stop_for_another_account(refreshed):
             report["confirmed"] = False
-        elif missed and not refreshed.renamed:
-            report["confirmed"] = True
+        else:
+            report |= self._report_of_members(refreshed)
+            if missed and not refreshed.renamed:
+                report["confirmed"] = True
         return report | {
             "providers": provider_list(refreshed.providers),
             "witnessed": provider_list(refreshed.witnessed),
@@ -413,6 +415,13 @@ class Verification:
             "missing": len(set(missed).intersection(refreshed.newly_missing)),
             "blocked": blocked,
         }
+
+    def _report_of_members(self, refreshed: RefreshResult) -> dict[str, list[str]]:
+        if (members := refreshed.missed_members) is None:
+            return {}
+        ready = members.intersection(self.ready)
+        first = [*sorted(ready), *sorted(members - ready)][:MAX_MISSING]
+        return {"missedMembers": [*map(resource_id, first)]}
 
 
 def _ask_about_names(names: Mapping[str, tuple[str, str]]) -> Stop:

@@ -1,0 +1,52 @@
+"""The record of a member's missed instance follows the checks and the Node."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from captf_controllers.api.annotations import INSTANCE_MISSED, PAUSED
+from captf_controllers.pool.moved_members import miss_record
+from captf_runtime.objects import format_time
+
+
+def at(minute: int) -> datetime:
+    return datetime(2026, 1, 1, tzinfo=UTC) + timedelta(minutes=minute)
+
+
+def machine(recorded: str | None, status: str, changed: int) -> dict:
+    condition = {"type": "NodeReady", "status": status, "lastTransitionTime": format_time(at(changed))}
+    annotations = {INSTANCE_MISSED: recorded} if recorded else {}
+    return {"metadata": {"annotations": annotations}, "status": {"conditions": [condition]}}
+
+
+MISSED = format_time(at(10))
+#: The Machine, the check's result, the minute since which the manager has run, the current minute, and the record.
+CASES = {
+    "first miss": (machine(None, "True", 0), True, 0, 10, MISSED),
+    "miss while the Node is down": (machine(None, "Unknown", 5), True, 0, 10, None),
+    "no check": (machine(None, "True", 0), None, 0, 10, None),
+    "nine minutes": (machine(MISSED, "True", 0), True, 0, 19, MISSED),
+    "ten minutes": (machine(MISSED, "True", 0), None, 0, 20, "moved"),
+    "found just in time": (machine(MISSED, "True", 0), False, 0, 20, None),
+    "Node went down earlier": (machine(MISSED, "Unknown", 19), None, 0, 30, None),
+    "Node went down later": (machine(MISSED, "Unknown", 21), None, 0, 30, "moved"),
+    "Node has returned": (machine(MISSED, "True", 15), True, 0, 30, format_time(at(30))),
+    "manager has restarted": (machine(MISSED, "True", 0), None, 25, 30, MISSED),
+    "moved, and down": (machine("moved", "Unknown", 25), True, 0, 30, "moved"),
+    "moved back": (machine("moved", "Unknown", 25), False, 0, 30, None),
+    "malformed": (machine("yesterday", "True", 0), None, 0, 30, None),
+}
+
+
+@pytest.mark.parametrize("situation", CASES)
+def test_record(situation: str) -> None:
+    obj, is_missed, observed_since, now, expected = CASES[situation]
+    assert miss_record(obj, is_missed=is_missed, observed_since=at(observed_since), now=at(now)) == expected
+
+
+def test_frozen_condition_of_a_paused_machine_shows_no_move() -> None:
+    paused = machine(MISSED, "True", 0)
+    paused["metadata"]["annotations"][PAUSED] = ""
+    assert miss_record(paused, is_missed=True, observed_since=at(0), now=at(30)) is None
