@@ -5,14 +5,17 @@ from __future__ import annotations
 import pytest
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import ObjectRef
-from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, SHAPES, Fleet, Shape
-from tests.chaos.test_host_maintenance import migrate, servers
+from tests.chaos.cloud import POOL_REF, ObjectRef
+from tests.chaos.cluster_api import NODE_TIMEOUT
+from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, PLAIN_VMS, SHAPES, Fleet, Shape
+from tests.chaos.invariants import conditions_of
+from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, migrate, servers
 from tests.chaos.test_overlapping_faults import restore_management_cluster
 from tests.chaos.test_workflows import BACKOFF_SECONDS, Event, check, crash, rotate_key
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.kinds import MACHINE
+from captf_controllers.runner.plan.missing import MAX_MISSING
 from captf_runtime.objects import annotations_of
 
 OUTAGE_SECONDS = NODE_SECONDS + BACKOFF_SECONDS + 2 * CONFIRM_SECONDS
@@ -82,3 +85,32 @@ def test_short_miss_leaves_no_record(fleet: Fleet) -> None:
     fleet.env.cloud.migrated.clear()
     fleet.run(BACKOFF_SECONDS)
     assert not marks(fleet, ref)
+
+
+def test_move_is_recorded_while_a_job_hangs(fleet: Fleet) -> None:
+    cloud, ref = fleet.env.cloud, fleet.members[0]
+    resources = cloud.tracked(ref)
+    cloud.migrated.update(servers(fleet, ref))
+    check(fleet, ref)
+    fleet.hanging.add(POOL_REF)
+    fleet.run(OUTLIVE_SECONDS)
+    actions.cut_off_node(fleet.env, ref, True)
+    fleet.run(2 * NODE_SECONDS + NODE_TIMEOUT.seconds)
+    fleet.hanging.clear()
+    fleet.run(OUTAGE_SECONDS)
+    assert ref in fleet.members
+    assert cloud.tracked(ref) == resources
+
+
+def test_moved_member_stays_exempt_if_the_result_lists_only_others(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=MAX_MISSING + 1)
+    ref = lose_node_of_moved_member(fleet)
+    module_env.cloud.migrated.update(module_env.cloud.tracked(POOL_REF, "server"))
+    check(fleet, ref)
+    assert marks(fleet, ref) == {keys.INSTANCE_MISSED, keys.SKIP_REMEDIATION}
+
+
+def test_condition_says_to_delete_the_moved_vm_before_its_machine(fleet: Fleet) -> None:
+    lose_node_of_moved_member(fleet)
+    message = conditions_of(fleet.env.get(*POOL_REF))["MembersReady"]["message"]
+    assert "Move the VM back, or delete it on that host and then delete Machine" in message

@@ -165,14 +165,17 @@ class MemberClient:
         """Update the exemption of the member's Machine from health checks, and request or withdraw its remediation."""
         if view.machine is None or not view.has_live_machine:
             return
-        machine = view.machine
-        if view.miss_record != annotations_of(machine).get(keys.INSTANCE_MISSED):
-            machine = patch_annotations(self.client, machine, {keys.INSTANCE_MISSED: view.miss_record})
         has_disks = view.has_data_disks
-        machine = update_exemption(self.client, machine, has_disks=has_disks)
+        machine = self.record_miss(view.machine, view.miss_record, has_disks=has_disks)
         if ready := ready_condition(view):
             changes = remediation_annotations(machine, policy, ready.reason, samples=0, has_disks=has_disks)
             annotate_machine(self.client, machine, changes, self.events, self.metrics)
+
+    def record_miss(self, machine: Object, record: str | None, *, has_disks: bool) -> Object:
+        """Update the Machine's `captf.io/instance-missed` and its exemption, and return the stored Machine."""
+        if record != annotations_of(machine).get(keys.INSTANCE_MISSED):
+            machine = patch_annotations(self.client, machine, {keys.INSTANCE_MISSED: record})
+        return update_exemption(self.client, machine, has_disks=has_disks)
 
     def delete(self, member: Object) -> None:
         """Delete the object of a member. Its finalizer keeps it until it has no instance."""

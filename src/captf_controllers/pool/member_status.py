@@ -14,6 +14,7 @@ from captf_controllers.api.workspace import Initialization
 from captf_controllers.capi.node_health import node_name, waiting_for_drain
 from captf_controllers.contract.outputs import Health, health_observation
 from captf_controllers.jobs.fallback import FALLBACK_NOTE
+from captf_controllers.observe.exemptions import has_moved
 from captf_controllers.pool.member_facts import PoolFacts, has_instance, is_omitted
 from captf_controllers.pool.member_view import MemberView
 from captf_controllers.pool.scaling_and_rollout import Member
@@ -129,6 +130,8 @@ def _waiting_for(view: MemberView) -> str:
         return f"The instance of member {name} could not be created and will be retried. {error}"
     if not view.has_live_machine:
         return f"Waiting for Cluster API to create Machine {name}, which needs a reachable workload cluster"
+    if has_moved(view.machine or {}):
+        return _describe_move(view)
     if view.needs_person_at is not None:
         return (
             f"The Node of Machine {name} is down, and the Machine is not replaced automatically. Restart its VM, or "
@@ -160,7 +163,17 @@ def describe_unanswered(member: Object, job: str) -> str:
     )
 
 
+def _describe_move(view: MemberView) -> str:
+    return (
+        f"The VM of member {view.name} has probably moved to another host, because its Node stayed Ready after a check "
+        "missed the VM. The member is not replaced automatically. Move the VM back, or delete it on that host and then "
+        f"delete Machine {view.name}, which erases its disks"
+    )
+
+
 def _describe_doubt(view: MemberView) -> str:
+    if has_moved(view.machine or {}):
+        return _describe_move(view)
     if view.pool.has_only_fallback_outputs(view.name):
         return f"The pool's module reports no running instance of member {view.name}. {FALLBACK_NOTE}"
     missed = f"The last check did not find the instance of member {view.name}"

@@ -45,7 +45,7 @@ def miss_record(
     became_ready = node_became_ready(machine)
     if since is None or (became_ready and became_ready > since):
         return format_time(now) if is_missed and became_ready else None
-    # Members are not updated while a Job runs, so the Node may have gone down since the end of the wait.
+    # Members are not updated while the state is held, so the Node may have gone down since the end of the wait.
     ready_until = now if became_ready else _last_transition(machine)
     deadline = outlived_at(machine, observed_since)
     if ready_until and deadline and ready_until >= deadline:
