@@ -21,7 +21,13 @@ from tests.chaos.fleet import (
 )
 from tests.chaos.profile import chaos_profile
 from tests.chaos.simulated_module import TYPE_WITH_MAC
-from tests.chaos.test_host_maintenance import REFRESH_SECONDS, rename, restore_under_another_name
+from tests.chaos.test_host_maintenance import (
+    OUTLIVE_SECONDS,
+    REFRESH_SECONDS,
+    rename,
+    restore_under_another_name,
+    servers,
+)
 from tests.chaos.test_workflows import (
     BACKOFF_SECONDS,
     Event,
@@ -61,6 +67,36 @@ def move_while_off(fleet: Fleet, ref: ObjectRef) -> None:
     check(fleet, ref)
     power_on(fleet, ref)
     fleet.run(NODE_SECONDS)
+
+
+def migrate_and_power_off(fleet: Fleet, ref: ObjectRef) -> None:
+    """Move a member's server to another host until the faults end. Stop it after its Node has outlived the loss."""
+    env, cloud = fleet.env, fleet.env.cloud
+
+    def is_down() -> bool:
+        return ref not in fleet.members or env.node_status(ref) != "True"
+
+    cloud.migrated.update(servers(fleet, ref))
+    earlier = {*cloud.runs}
+    check(fleet, ref)
+    checks = (run for uid, run in cloud.runs.items() if uid not in earlier and run.op == "refresh")
+    # A check that finds nothing with a new key does not count.
+    is_missed = any(run.ref == POOL_REF and run.ended_at and run.report.get("found") for run in checks)
+    if is_missed and not fleet.run(OUTLIVE_SECONDS + JOB_SECONDS, until=is_down):
+        cloud.outlived.update(servers(fleet, ref))
+        power_off(fleet, ref)
+
+
+def end_migrations(fleet: Fleet) -> None:
+    """Move the servers back. A member whose VM was deleted on another host waits for the deletion of its Machine."""
+    cloud = fleet.env.cloud
+    for ref in fleet.members:
+        is_deleted = not servers(fleet, ref)
+        if is_deleted and any(name.startswith(f"{ref.name}-") for name in cloud.migrated):
+            cloud.waits_for_person.add("a moved VM of a pool's member that was deleted")
+            fleet.delete_machine(ref)
+    cloud.migrated.clear()
+    cloud.outlived.clear()
 
 
 def deny_twice(fleet: Fleet, ref: ObjectRef) -> None:
@@ -130,6 +166,7 @@ def end_doubts_about_names(fleet: Fleet, ref: ObjectRef) -> None:
 def end_faults(fleet: Fleet) -> None:
     """Give the faults the time to cause a replacement, and then start every server and repair the registry."""
     fleet.run(REFRESH_SECONDS + CONFIRM_SECONDS)
+    end_migrations(fleet)
     fleet.env.cloud.stopped.clear()
     fleet.env.cloud.denied.clear()
     fleet.without_digest.clear()
@@ -168,7 +205,7 @@ def test_random_faults_cost_no_machine(module_env: CheckedEnvironment, shape: Sh
 @pytest.mark.parametrize("seed", range(chaos_profile(4).max_examples))
 def test_random_faults_cost_no_pool_member(module_env: CheckedEnvironment, shape: Shape, seed: int) -> None:
     fleet = Fleet(module_env, shape, size=0, members=2)
-    play(fleet, [*FAULTS, *[resize_pool] * 3], seed)
+    play(fleet, [*FAULTS, *[resize_pool, migrate_and_power_off] * 3], seed)
     end_faults(fleet)
     fleet.wait_until_pool_is_complete(within=3 * BACKOFF_SECONDS)
     actions.delete(module_env, POOL_REF)
