@@ -127,9 +127,8 @@ def record_moves_during_job(scope: Scope) -> None:
         is_live = not is_deleting(machine) and is_owned(machine, scope.owners.owner or {})
         if is_live and keys.INSTANCE_MISSED in annotations_of(machine):
             record = miss_record(machine, is_missed=None, observed_since=scope.observed_since, now=scope.now)
-            with suppress(
-                ApiError
-            ):  # The wait for the Job requeues, and `reconcile_members` reports a lasting error.
+            # The wait for the Job requeues, and `reconcile_members` reports a lasting error.
+            with suppress(ApiError):
                 client.record_miss(machine, record, has_disks=name in with_disks)
 
 
