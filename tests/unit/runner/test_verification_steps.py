@@ -155,7 +155,15 @@ WITHOUT_REFRESH: dict[str, Row] = {
     ),
     "returned with its name": (USUAL, MISSED, STORED, {}, Step.PROCEED),
     "renamed after a restore": (USUAL, STORED, RENAMED, RESTORED, "under its stored name"),
-    "renamed, and outlived by its Node": (READY, MISSED, RENAMED, recorded(Stage.OUTLIVED), Step.PROCEED),
+    "renamed while the Node is Ready": (READY, MISSED, RENAMED, recorded(Stage.MISSING), "with another name"),
+    "renamed, and outlived by its Node": (
+        READY,
+        state("vm.a disk.a", "disk.a", name="own"),
+        STORED
+        | {"resources": state("vm.a", name="own")["resources"] + state("disk.a", name="other")["resources"]},
+        {resource_id("disk.a"): MissingResource(Stage.OUTLIVED, accepts_new_name=True)},
+        Step.PROCEED,
+    ),
     "already removed": (USUAL, REMOVED, REMOVED, {}, Step.PROCEED),
     "already removed, with a Ready Node": (READY, REMOVED, REMOVED, {}, Step.PROCEED),
 }
@@ -186,6 +194,34 @@ def test_destroy_without_a_refresh_spares_a_reused_id_while_another_member_is_re
 
     assert READY.next_step(planned) == Step.REMOVE_RENAMED
     assert planned.renamed == {'vm.a["down"]'}
+
+
+@pytest.mark.parametrize(("address", "other"), [("vm.a", "disk.a"), ("disk.a", "vm.a")])
+def test_destroy_without_a_refresh_stops_for_a_reused_id_while_the_node_is_ready(
+    address: str, other: str
+) -> None:
+    before = state("vm.a disk.a", address, name="own")
+    seen = state(address, name="other")
+    seen["resources"] += state(other, name="own")["resources"]
+
+    planned = plan_without_refresh(
+        READY, before, seen, {resource_id(address): MissingResource(Stage.MISSING)}
+    )
+
+    assert_step(READY.next_step(planned), f"cannot find {address} with its name")
+    assert READY.report(planned)["losses"] == {resource_id(address): address == "vm.a"}
+
+
+def test_destroy_without_a_refresh_spares_the_reused_id_of_a_ready_members_disk() -> None:
+    before = state('vm.a["m"] disk.a["m"]', 'disk.a["m"]', name="own")
+    before["outputs"]["instances"] = {"value": [{"member": "m"}]}
+    seen = state('disk.a["m"]', name="other")
+    seen["resources"] += state('vm.a["m"]', name="own")["resources"]
+
+    planned = plan_without_refresh(READY, before, seen, {})
+
+    assert READY.next_step(planned) == Step.REMOVE_RENAMED
+    assert planned.renamed == {'disk.a["m"]'}
 
 
 @pytest.mark.parametrize(("address", "is_kept"), [("box.a", True), ("vm.a", False)])

@@ -297,11 +297,21 @@ class Verification:
             return stop
         if not self._may_skip_refresh(planned):
             return Step.REQUIRE_REFRESH
+        if renamed := self._renamed_in_failed_refresh(planned):
+            return Stop(renamed, _RENAMED)
         # Waiting for the Node after the miss of another resource would never end: only this destroy stops the Node.
         in_state = planned.types.keys() - planned.renamed
         unseen = sorted(planned.instances_by_state & in_state.union(planned.newly_missing))
         stop = _while_ready(unseen, self.ready) or self._stop_for_unconfirmed_miss(planned)
         return stop or self._stop_for_unread_resource(planned)
+
+    def _renamed_in_failed_refresh(self, planned: RefreshResult) -> list[str]:
+        """Return the missed resources of Ready Nodes that a failed refresh has read under a name that is not accepted.
+
+        A resource in an `INSTANCE` stage is left out, because `without_refresh` marks it as renamed without reading it.
+        """
+        renamed = planned.of_nodes(planned.renamed - planned.names_in_doubt.keys(), self.ready)
+        return sorted(one for one in renamed if planned.missing[one].stage not in (Stage.NEW, *INSTANCE))
 
     def _stop_for_unread_resource(self, planned: RefreshResult) -> Stop | None:
         """Stop until a note names each resource that the destroy would delete without having read it.
@@ -368,8 +378,7 @@ class Verification:
         The others are deleted by their IDs, because a restore is no sign that a resource is missing. Call this only if
         `next_step` allows the destroy, because a name from another account proves nothing.
         """
-        addresses = partial.names_in_doubt if self.ready else partial.renamed
-        reused = {address: partial.missing[address] for address in addresses}
+        reused = {address: partial.missing[address] for address in partial.renamed}
         # The provider would report the deletion of a resource that it does not find as a success.
         unseen = (partial.missing.keys() & planned.found.keys()) - partial.renamed
         reused |= {one: partial.missing[one] for one in unseen}
@@ -387,9 +396,12 @@ class Verification:
         if refreshed.was_skipped and blocked:
             unaccepted = refreshed.found_providers - self.accepted if self.changed else ()
             # The other missing instances are from earlier Jobs, or have another name.
-            unseen = refreshed.instances_by_state.intersection(refreshed.newly_missing) - refreshed.renamed
-            if self.ready and unseen:
-                report["losses"] = dict.fromkeys(map(resource_id, sorted(unseen)[:MAX_MISSING]), True)
+            instances = refreshed.instances_by_state
+            unseen = instances.intersection(refreshed.newly_missing) - refreshed.renamed
+            # A report of a renamed resource starts the ten minutes after which its new name is accepted.
+            missed = [*sorted(unseen), *self._renamed_in_failed_refresh(refreshed)][:MAX_MISSING]
+            if self.ready and missed:
+                report["losses"] = {resource_id(address): address in instances for address in missed}
             return report | {"unproven": provider_list(unaccepted), "blocked": True}
         missed = [address for address, one in refreshed.missing.items() if one.counts_as_miss]
         report["resources"] = missed
