@@ -85,14 +85,19 @@ class Sequence:
         self.kind: Kind = chance.choice(get_args(Kind))
         self.workspace = Workspace(reports_ids=chance.random() < 0.5)
         blocks = draw_blocks(chance, self.kind, reports_ids=self.workspace.reports_ids)
-        members = tuple(self._new_name() for _ in range(1 if self.kind == "machine" else 3))
-        self.applied = Configuration(tuple(blocks), members)
+        members: list[str] = []
+        for _ in range(1 if self.kind == "machine" else 3):
+            members.append(self._new_name(members))
+        self.applied = Configuration(tuple(blocks), tuple(members))
         self.workspace.apply(self.workspace.plan(self.applied), self.applied)
         print(self.kind, *blocks, sep="\n  ")
 
-    def _new_name(self) -> str:
-        """Return a member's name. Its last letter is its zone."""
-        return "workers-" + "".join(self.chance.choices("bcdfghjklm", k=4)) + self.chance.choice("xz")
+    def _new_name(self, members: list[str]) -> str:
+        """Return an unused name, because the checks identify members by name. Its last letter is its zone."""
+        while True:
+            name = "workers-" + "".join(self.chance.choices("bcdfghjklm", k=4)) + self.chance.choice("xz")
+            if name not in members:
+                return name
 
     def play(self) -> None:
         """Apply a random request after a random change of the surroundings. The user withdraws a blocked one."""
@@ -139,7 +144,7 @@ class Sequence:
         members = [*current.members]
         step = 0 if self.kind == "machine" else self.chance.choice([-1, 0, 1])
         if step > 0:
-            members.append(self._new_name())
+            members.append(self._new_name(members))
         elif step < 0 and len(members) > 1:
             members.pop(self.chance.randrange(len(members)) if self.kind == "pool with Machines" else -1)
         return replace(current, members=tuple(members))
