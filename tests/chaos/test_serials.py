@@ -36,6 +36,8 @@ from tests.support.command_line import CommandLine
 REPLACEMENT_SECONDS = NODE_SECONDS + REFRESH_SECONDS + CONFIRM_SECONDS + 60
 #: The time in which the retries of a stopped Job accept the new name of a VM whose Node is Ready.
 ACCEPT_SECONDS = 900
+#: A pool's destroy can then stop twice more: for a first miss, and to keep the missing resources while a Node is Ready.
+POOL_DELETION_SECONDS = ACCEPT_SECONDS + 2 * BACKOFF_SECONDS
 
 
 def rename_with_new_interface(fleet: Fleet, ref: ObjectRef) -> None:
@@ -227,6 +229,18 @@ def test_miss_with_an_accepted_key_ends_the_doubt_although_the_check_stops(
     fleet.wait_until_destroyed(ref)
 
 
+def test_deletion_of_a_pool_ends_after_a_new_name_and_a_first_miss(module_env: CheckedEnvironment) -> None:
+    env = module_env
+    fleet = Fleet(env, WITH_MACS, size=0, members=2)
+    renamed, deleted = fleet.members
+    rename_with_new_interface(fleet, renamed)
+    actions.delete_by_hand(env, deleted, "server")
+    actions.delete(env, POOL_REF)
+    fleet.wait_until_destroyed(POOL_REF, within=POOL_DELETION_SECONDS)
+    stopped = [run for run in env.cloud.runs.values() if run.op == "destroy" and not run.succeeded]
+    assert len(stopped) == 5  # Three for the name, and one for each of the two later stops.
+
+
 # Random sequences
 
 FAULTS_WITH_SERIALS = [*FAULTS, *[reuse_id_at_once, rename_with_new_interface] * 3]
@@ -265,4 +279,4 @@ def test_random_faults_cost_no_pool_member_with_a_mac(module_env: CheckedEnviron
     end_doubts_about_serials(fleet)
     fleet.wait_until_pool_is_complete(within=3 * BACKOFF_SECONDS)
     actions.delete(module_env, POOL_REF)
-    delete_cluster(fleet, within=3 * BACKOFF_SECONDS)
+    delete_cluster(fleet, within=POOL_DELETION_SECONDS)
