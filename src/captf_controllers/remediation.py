@@ -38,7 +38,7 @@ def annotate_machine(
     if not changes:
         return
     name = name_of(machine)
-    patch_annotations(client, machine, changes)
+    _patch_annotations(client, machine, changes)
     if why := changes[keys.REMEDIATION_REQUESTED]:
         metrics.remediation("requested")
         note = f"Requested remediation of Machine {name}: {why}"
@@ -56,10 +56,10 @@ def update_exemption(client: Verbs, machine: Object, *, has_disks: bool, is_adop
         Conflict: the Machine was modified after it was read.
     """
     changes = exemption_changes(machine, has_disks=has_disks, is_adopted=is_adopted)
-    return patch_annotations(client, machine, changes) if changes else machine
+    return _patch_annotations(client, machine, changes) if changes else machine
 
 
-def patch_annotations(client: Verbs, machine: Object, changes: dict[str, str | None]) -> Object:
+def _patch_annotations(client: Verbs, machine: Object, changes: dict[str, str | None]) -> Object:
     """Write annotations to the Machine, and return the stored one. Raise `Conflict` if it was modified."""
     patch = {"metadata": {"resourceVersion": resource_version_of(machine), "annotations": changes}}
     return client.patch(MACHINE, name_of(machine), patch, namespace_of(machine))

@@ -76,7 +76,7 @@ _ignore_rejection = suppress(AlreadyExists, Forbidden, Invalid, NotFound)
 
 def patch(env: CheckedEnvironment, ref: ObjectRef, change: Object) -> None:
     with _ignore_rejection:
-        env.patch(*ref, change)
+        env.client.patch(kind_of(ref), ref.name, change, TEAM)
 
 
 def annotate(env: CheckedEnvironment, ref: ObjectRef, key: str, value: str | None) -> None:

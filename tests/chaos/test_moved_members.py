@@ -3,20 +3,26 @@
 from __future__ import annotations
 
 import pytest
-from tests.chaos import actions
+from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, ObjectRef
 from tests.chaos.cluster_api import NODE_TIMEOUT
-from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, PLAIN_VMS, SHAPES, Fleet, Shape
+from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, SHAPES, Fleet, Shape
 from tests.chaos.invariants import conditions_of
-from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, migrate, servers
+from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, REFRESH_SECONDS, migrate, servers
 from tests.chaos.test_overlapping_faults import restore_management_cluster
-from tests.chaos.test_workflows import BACKOFF_SECONDS, Event, check, crash, rotate_key
+from tests.chaos.test_rule_pairs import destroy_retained
+from tests.chaos.test_workflows import BACKOFF_SECONDS, Event, check, crash, fail_next_job, rotate_key
+from tests.support.command_line import CommandLine
+from tests.support.environment import TEAM
 
+from captf_controllers.advice.classification import classify
 from captf_controllers.api import annotations as keys
-from captf_controllers.api.kinds import MACHINE
+from captf_controllers.api.kinds import MACHINE, MACHINE_POOL, TERRAFORM_MACHINE_POOL_MACHINE
+from captf_controllers.api.ledger_keys import MOVED_MEMBERS
+from captf_controllers.api.names import durable_inputs_secret
 from captf_controllers.runner.plan.missing import MAX_MISSING
-from captf_runtime.objects import annotations_of
+from captf_runtime.objects import SECRET, annotations_of, name_of, uid_of
 
 OUTAGE_SECONDS = NODE_SECONDS + BACKOFF_SECONDS + 2 * CONFIRM_SECONDS
 
@@ -60,12 +66,110 @@ def test_moved_member_survives_an_outage_of_its_node(fleet: Fleet, event: Event)
     assert cloud.tracked(ref) == resources
 
 
-def test_user_replaces_a_moved_member_by_deleting_its_machine(fleet: Fleet) -> None:
+def members_message(fleet: Fleet) -> str:
+    return str(conditions_of(fleet.env.get(*POOL_REF))["MembersReady"]["message"])
+
+
+def end_move(fleet: Fleet, member: ObjectRef, end: str, confirmed: ObjectRef) -> None:
+    if end == "moves back":
+        fleet.env.cloud.migrated.clear()
+    else:
+        actions.delete_by_hand(fleet.env, member, "server")
+        actions.confirm_destroy(fleet.env, confirmed, allow_missing=True)
+
+
+@pytest.mark.parametrize("end", ["moves back", "allow-missing"])
+@pytest.mark.parametrize("event", [check, crash, fail_next_job, rotate_key, restore_management_cluster])
+def test_destroy_of_a_moved_member_waits_while_its_node_is_down(fleet: Fleet, event: Event, end: str) -> None:
+    cloud = fleet.env.cloud
+    resources = cloud.tracked(fleet.members[0])
     ref = lose_node_of_moved_member(fleet)
-    actions.delete_by_hand(fleet.env, ref, "server")
+    event(fleet, ref)
+    fleet.run(NODE_SECONDS + JOB_SECONDS)
     fleet.delete_machine(ref)
+    fleet.run(3 * BACKOFF_SECONDS)
+    assert cloud.tracked(ref) == resources
+    assert f"={uid_of(fleet.env.object_of(ref))}/allow-missing" in members_message(fleet)
+
+    end_move(fleet, ref, end, ref)
     fleet.wait_until_destroyed(ref, within=3 * BACKOFF_SECONDS)
     fleet.wait_until_pool_is_complete(within=BACKOFF_SECONDS)
+    assert (cloud.tracked(ref), cloud.left_running) == ([], set())
+    assert MOVED_MEMBERS not in annotations_of(fleet.env.peek(SECRET, durable_inputs_secret(*POOL_REF)))
+
+
+@pytest.mark.parametrize("deleted", ["Machine", "pool"])
+def test_move_is_recorded_after_the_deletion(fleet: Fleet, deleted: str) -> None:
+    env, ref = fleet.env, fleet.members[0]
+    resources = env.cloud.tracked(ref)
+    env.cloud.migrated.update(servers(fleet, ref))
+    if deleted == "pool":
+        actions.delete(env, POOL_REF)
+    else:
+        fleet.delete_machine(ref)
+    fleet.run(REFRESH_SECONDS + OUTLIVE_SECONDS)
+    actions.cut_off_node(env, ref, True)
+    fleet.run(3 * BACKOFF_SECONDS)
+    assert env.cloud.tracked(ref) == resources
+
+
+@pytest.mark.parametrize("end", ["moves back", "allow-missing"])
+@pytest.mark.parametrize("can_refresh", [True, False])
+def test_destroy_of_the_pool_waits_for_a_moved_member(fleet: Fleet, can_refresh: bool, end: str) -> None:
+    env = fleet.env
+    ref = lose_node_of_moved_member(fleet)
+    resources = env.cloud.tracked(POOL_REF)
+    if not can_refresh:
+        env.cloud.failing_lookups.add(POOL_REF)
+    actions.delete(env, POOL_REF)
+    for member in fleet.members:
+        actions.cut_off_node(env, member, True)
+    fleet.run(3 * BACKOFF_SECONDS)
+    assert env.cloud.tracked(POOL_REF) == resources
+    assert "moved to another host" in env.condition(*POOL_REF, "ApplyJobSucceeded")["message"]
+
+    end_move(fleet, ref, end, POOL_REF)
+    fleet.wait_until_destroyed(POOL_REF, within=3 * BACKOFF_SECONDS)
+    assert not env.cloud.left_running
+
+
+@pytest.mark.parametrize("successor", ["adoption", "command"])
+def test_retained_state_keeps_the_record_of_a_moved_member(fleet: Fleet, successor: str, tmp_path) -> None:
+    env = fleet.env
+    ref = lose_node_of_moved_member(fleet)
+    resources = {*env.cloud.existing}
+    actions.set_deletion_policy(env, POOL_REF, "Retain")
+    actions.delete(env, POOL_REF)
+    fleet.wait_for("the state is retained", lambda: not env.object_of(POOL_REF), 300)
+    for member in fleet.members:
+        fleet.delete_machine(member)
+    fleet.run(NODE_SECONDS)
+    # The fleet does not run the controller that releases the members of a deleted pool.
+    for name in map(name_of, env.stored(TERRAFORM_MACHINE_POOL_MACHINE)):
+        env.client.patch(TERRAFORM_MACHINE_POOL_MACHINE, name, {"metadata": {"finalizers": None}}, TEAM)
+    fleet.wait_for("the Machines are deleted", lambda: not env.stored(MACHINE), 300)
+    env.cloud.cut_off |= env.cloud.nodes
+
+    if successor == "command":
+        env.remove(MACHINE_POOL, POOL_REF.name)
+        destroy_retained(fleet, POOL_REF, tmp_path)
+    else:
+        env.add(*POOL_REF, machinePoolMachines=True, adoptRetainedState=True)
+        machine_pool.scale(env, 2)
+    fleet.run(3 * BACKOFF_SECONDS)
+    assert {*env.cloud.existing} == resources
+    if successor == "command":
+        assert "moved to another host" in env.condition(*POOL_REF, "ApplyJobSucceeded")["message"]
+    else:
+        assert marks(fleet, ref) == {keys.INSTANCE_MISSED, keys.SKIP_REMEDIATION}
+
+
+def test_move_that_only_the_machine_records_is_added_to_the_ledger(fleet: Fleet) -> None:
+    env, secret = fleet.env, durable_inputs_secret(*POOL_REF)
+    ref = lose_node_of_moved_member(fleet)
+    env.client.patch(SECRET, secret, {"metadata": {"annotations": {MOVED_MEMBERS: None}}}, TEAM)
+    fleet.run(5)
+    assert annotations_of(env.peek(SECRET, secret))[MOVED_MEMBERS] == f'["{ref.name[-5:]}"]'
 
 
 def test_deleted_vm_is_replaced_although_its_node_was_ready_at_the_first_miss(fleet: Fleet) -> None:
@@ -110,7 +214,36 @@ def test_moved_member_stays_exempt_if_the_result_lists_only_others(module_env: C
     assert marks(fleet, ref) == {keys.INSTANCE_MISSED, keys.SKIP_REMEDIATION}
 
 
-def test_condition_says_to_delete_the_moved_vm_before_its_machine(fleet: Fleet) -> None:
-    lose_node_of_moved_member(fleet)
-    message = conditions_of(fleet.env.get(*POOL_REF))["MembersReady"]["message"]
-    assert "Move the VM back, or delete it on that host and then delete Machine" in message
+def test_more_moved_members_than_a_result_can_name_are_kept(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=MAX_MISSING + 2)
+    cloud, members = module_env.cloud, fleet.members
+    resources = cloud.tracked(POOL_REF)
+    cloud.migrated.update(cloud.tracked(POOL_REF, "server"))
+    check(fleet, members[0])
+    fleet.run(OUTLIVE_SECONDS)
+    for ref in members:
+        actions.cut_off_node(module_env, ref, True)
+    fleet.run(OUTAGE_SECONDS)
+    assert all(marks(fleet, ref) == {keys.INSTANCE_MISSED, keys.SKIP_REMEDIATION} for ref in members)
+    assert cloud.tracked(POOL_REF) == resources
+
+    cloud.migrated.clear()
+    fleet.wait_for(
+        "a check finds the VMs", lambda: not any(marks(fleet, ref) for ref in members), 2 * BACKOFF_SECONDS
+    )
+
+
+def test_why_leads_through_the_removal_of_a_moved_member(fleet: Fleet, tmp_path) -> None:
+    env = fleet.env
+    captf = CommandLine(env, env.server.kubeconfig(tmp_path / "config"))
+    ref = lose_node_of_moved_member(fleet)
+    assert f"delete Machine {ref.name}, which drains its Node" in members_message(fleet)
+    before_drain = " ".join(captf.run("why", *POOL_REF).text.split())
+    assert "No MachineHealthCheck replaces a Machine whose VM has moved" in before_drain
+    assert "allow-missing" not in before_drain
+
+    fleet.delete_machine(ref)
+    fleet.run(BACKOFF_SECONDS)
+    after_drain = " ".join(captf.run("why", *POOL_REF).text.split())
+    assert f"{keys.DESTROY_INFRASTRUCTURE}={uid_of(env.object_of(ref))}/allow-missing" in after_drain
+    assert classify(env.get(*POOL_REF)).needs_person

@@ -10,6 +10,7 @@ import pytest
 from tests.chaos import actions, backup_file, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import NAME_IN_DOUBT, POOL_REF, ObjectRef
+from tests.chaos.cloud_environment import infrastructure_of
 from tests.chaos.fleet import (
     CONFIRM_SECONDS,
     JOB_SECONDS,
@@ -44,6 +45,7 @@ from tests.chaos.test_workflows import (
 )
 
 from captf_controllers.api import ledger_keys
+from captf_controllers.api.kinds import MACHINE
 from captf_runtime.objects import annotations_of
 
 #: The time after which a Job that cannot pull its digest has been replaced with one that runs the tag.
@@ -87,14 +89,21 @@ def migrate_and_power_off(fleet: Fleet, ref: ObjectRef) -> None:
         power_off(fleet, ref)
 
 
+def migrate_and_delete_machine(fleet: Fleet, ref: ObjectRef) -> None:
+    migrate_and_power_off(fleet, ref)
+    if ref in fleet.members:
+        fleet.delete_machine(ref)
+
+
 def end_migrations(fleet: Fleet) -> None:
-    """Move the servers back. A member whose VM was deleted on another host waits for the deletion of its Machine."""
-    cloud = fleet.env.cloud
-    for ref in fleet.members:
+    """Move the servers back. A member whose VM was deleted on another host waits for `allow-missing`."""
+    env, cloud = fleet.env, fleet.env.cloud
+    for ref in filter(lambda ref: ref.is_member, map(infrastructure_of, env.stored(MACHINE))):
         is_deleted = not servers(fleet, ref)
         if is_deleted and any(name.startswith(f"{ref.name}-") for name in cloud.migrated):
             cloud.waits_for_person.add("a moved VM of a pool's member that was deleted")
             fleet.delete_machine(ref)
+            actions.confirm_destroy(env, ref, allow_missing=True)
     cloud.migrated.clear()
     cloud.outlived.clear()
 
@@ -205,7 +214,7 @@ def test_random_faults_cost_no_machine(module_env: CheckedEnvironment, shape: Sh
 @pytest.mark.parametrize("seed", range(chaos_profile(4).max_examples))
 def test_random_faults_cost_no_pool_member(module_env: CheckedEnvironment, shape: Shape, seed: int) -> None:
     fleet = Fleet(module_env, shape, size=0, members=2)
-    play(fleet, [*FAULTS, *[resize_pool, migrate_and_power_off] * 3], seed)
+    play(fleet, [*FAULTS, *[resize_pool, migrate_and_power_off] * 3, migrate_and_delete_machine], seed)
     end_faults(fleet)
     fleet.wait_until_pool_is_complete(within=3 * BACKOFF_SECONDS)
     actions.delete(module_env, POOL_REF)

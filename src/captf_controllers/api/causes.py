@@ -25,7 +25,7 @@ ENDS_VMS: Final = "EndsVMs"
 SHARED_INSTANCE: Final = "SharedInstance"
 
 # MemberNotReady
-#: The Node of a member is down, and only a user replaces its Machine.
+#: A member does not work or cannot be removed, and only a user can change that.
 NOT_REPLACED: Final = "NotReplaced"
 
 # A failed apply, check or destroy

@@ -224,6 +224,12 @@ class Ledger:
         return self.durable.unpullable_images if self.durable is not None else ()
 
     @property
+    def moved_members(self) -> frozenset[str]:
+        """The names of a pool's members whose instance runs where no Job finds it."""
+        suffixes = self.durable.moved_members if self.durable is not None else ()
+        return frozenset(names.member_name(self.owner.name, suffix) for suffix in suffixes)
+
+    @property
     def uses_fallback_image(self) -> bool:
         """Whether checks run the tag instead of the pinned digest. The stored outputs may then come from other code."""
         return self.pinned_digest in self.unpullable_images

@@ -6,11 +6,12 @@ reconcile that crashed halfway can repeat it.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
 
+from captf_controllers.api.names import member_suffix
 from captf_controllers.contract.rendering import MAX_INPUTS_BYTES, Files
 from captf_controllers.ledger.data_disks import members_that_keep_disks
 from captf_controllers.ledger.encoding import encode_earlier
@@ -177,6 +178,11 @@ def creations_failed(ledger: Ledger, addresses: Sequence[str]) -> Ledger:
 def missing_changed(ledger: Ledger, missing: MissingRecord) -> Ledger:
     """Record a machine's missing resources on the object, so that they survive a move and a restore."""
     return with_marks(ledger, missing=missing.encode())
+
+
+def members_moved(ledger: Ledger, members: Iterable[str]) -> Ledger:
+    """Record which members of a pool have a moved VM. The durable inputs survive a move, a restore and a Retain."""
+    return with_durable(ledger, moved_members=tuple(sorted(map(member_suffix, members))))
 
 
 def machine_retained(ledger: Ledger) -> Ledger:

@@ -43,9 +43,12 @@ def has_moved(machine: Object) -> bool:
 
 
 def is_protected(machine: Object, *, has_disks: bool) -> bool:
-    """Return whether CAPTF must not have the Machine replaced. This does not wait for its own annotation."""
+    """Return whether CAPTF must not have the Machine replaced. This does not wait for its own annotation.
+
+    A deletion ends the protection, except for a moved instance, which the destroy would leave running.
+    """
     if is_deleting(machine):
-        return False
+        return has_moved(machine)
     return is_exempt(machine) or _keeps_data(machine, has_disks) or _keeps_moved_instance(machine)
 
 

@@ -23,7 +23,6 @@ from captf_controllers.pool.member_status import desired_status, ready_condition
 from captf_controllers.pool.member_view import MemberView
 from captf_controllers.remediation import (
     annotate_machine,
-    patch_annotations,
     remediation_annotations,
     update_exemption,
 )
@@ -166,16 +165,10 @@ class MemberClient:
         if view.machine is None or not view.has_live_machine:
             return
         has_disks = view.has_data_disks
-        machine = self.record_miss(view.machine, view.miss_record, has_disks=has_disks)
+        machine = update_exemption(self.client, view.machine, has_disks=has_disks)
         if ready := ready_condition(view):
             changes = remediation_annotations(machine, policy, ready.reason, samples=0, has_disks=has_disks)
             annotate_machine(self.client, machine, changes, self.events, self.metrics)
-
-    def record_miss(self, machine: Object, record: str | None, *, has_disks: bool) -> Object:
-        """Update the Machine's `captf.io/instance-missed` and its exemption, and return the stored Machine."""
-        if record != annotations_of(machine).get(keys.INSTANCE_MISSED):
-            machine = patch_annotations(self.client, machine, {keys.INSTANCE_MISSED: record})
-        return update_exemption(self.client, machine, has_disks=has_disks)
 
     def delete(self, member: Object) -> None:
         """Delete the object of a member. Its finalizer keeps it until it has no instance."""

@@ -62,7 +62,6 @@ class PoolFacts:
         addresses: the addresses of the resources in the state. They are read only after an incomplete apply, and
             while a member is terminating.
         missing: the addresses of the resources that the last check did not find.
-        missed_members: `VerificationReport.missed_members` of a check that has just finished, or None.
         observed_since: the end of the last pause or outage of the manager.
         published_ids: the pool's `spec.providerIDList`, or None if it is not set.
         unconfirmed_ids: the pool's published provider IDs while a second check has yet to miss these resources too.
@@ -82,7 +81,6 @@ class PoolFacts:
     failed_apply: FailedApply | None
     addresses: Sequence[str] | None
     missing: Collection[str] = ()
-    missed_members: Collection[str] | None = None
     observed_since: datetime | None = None
     published_ids: Collection[str] | None = None
     unconfirmed_ids: Collection[str] = ()

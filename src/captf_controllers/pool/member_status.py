@@ -73,6 +73,7 @@ def facts_of(view: MemberView) -> Member:
         unhealthy=view.is_unhealthy,
         needs_person=view.needs_person_at is not None and view.needs_person_at <= view.now,
         protected=view.may_have_data and (available_at is None or view.is_in_doubt),
+        has_moved=has_moved(machine),
         may_have_untracked_vm=view.unanswered_job is not None,
         marked=keys.DELETE_MACHINE in annotations_of(machine),
         outdated=view.outdated,
@@ -166,8 +167,18 @@ def describe_unanswered(member: Object, job: str) -> str:
 def _describe_move(view: MemberView) -> str:
     return (
         f"The VM of member {view.name} has probably moved to another host, because its Node stayed Ready after a check "
-        "missed the VM. The member is not replaced automatically. Move the VM back, or delete it on that host and then "
-        f"delete Machine {view.name}, which erases its disks"
+        "missed the VM. The member is not replaced automatically. Move the VM back. To remove the member instead, "
+        f"delete Machine {view.name}, which drains its Node. This message then has the next steps"
+    )
+
+
+def _describe_moved_after_drain(view: MemberView) -> str:
+    target = "terraformmachinepoolmachine", namespace_of(view.obj), view.name
+    value = f"{uid_of(view.obj)}{keys.ALLOW_MISSING}"
+    confirm = kubectl("annotate", *target, f"--overwrite {keys.DESTROY_INFRASTRUCTURE}={value}")
+    return (
+        f"Member {view.name} is drained, but its VM has probably moved to another host, so its destroy waits. Move the "
+        f"VM back, or delete it on that host and then run {confirm} to erase the member's disks"
     )
 
 
@@ -184,6 +195,8 @@ def _describe_doubt(view: MemberView) -> str:
 
 def _waiting_for_destroy(view: MemberView) -> str:
     name = view.name
+    if has_moved(view.machine or {}):
+        return _describe_moved_after_drain(view)
     if failure := view.failure:
         error = clamp(failure.message, _MAX_QUOTED_BYTES)
         return f"The instance of member {name} could not be destroyed and will be retried. {error}"

@@ -1,20 +1,41 @@
-"""Records on a member's Machine that its Node has outlived the loss of its instance. All functions are pure.
+"""Decides whether the Node of a pool's member has outlived the loss of its instance. All functions are pure.
 
-`captf.io/instance-missed` has the time at which a check missed the instance while the Node was Ready. If the Node stays
-Ready for ten minutes, the instance runs where no Job finds it, and the value becomes `moved`. That exempts the Machine
-from remediation until a check finds the instance. `ledger.missing` has the same rule for a TerraformMachine.
+`captf.io/instance-missed` on the member's Machine has the time at which a Job missed the instance while the Node was
+Ready. If the Node stays Ready for ten minutes, the instance runs where no Job finds it, and the value becomes `moved`.
+Until a Job finds the instance or a user sets `allow-missing`, the Machine is exempt from remediation, and each Job that
+misses a resource of the member stops. `ledger.missing` has the same rule for a TerraformMachine.
 """
 
 from __future__ import annotations
 
-from contextlib import suppress
+from collections.abc import Collection
 from datetime import datetime
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.capi.node_health import node_became_ready, owner_condition
+from captf_controllers.jobs.views import time_of
 from captf_controllers.ledger.missing import OUTLIVED_AFTER
 from captf_controllers.observe.exemptions import MOVED, has_moved
-from captf_runtime.objects import Object, annotations_of, format_time, parse_time
+from captf_controllers.runner.plan.missing import ALL_RESOURCES, MAX_MISSING, resource_id
+from captf_runtime.objects import Object, annotations_of, format_time, uid_of
+
+
+def is_member_missed(member: str, reported: Collection[str] | None) -> bool | None:
+    """Return whether a Job has missed the member's instance, or None if its result does not show that.
+
+    Args:
+        reported: the Job's `VerificationReport.missed_members`.
+    """
+    if reported is None:
+        return None
+    if resource_id(member) in reported or ALL_RESOURCES in reported:
+        return True
+    return None if len(reported) >= MAX_MISSING else False  # A full list may be truncated.
+
+
+def allows_missing(member: Object) -> bool:
+    """Return whether a user has confirmed on a TerraformMachinePoolMachine that its instance is deleted."""
+    return annotations_of(member).get(keys.DESTROY_INFRASTRUCTURE) == uid_of(member) + keys.ALLOW_MISSING
 
 
 def outlived_at(machine: Object, observed_since: datetime | None) -> datetime | None:
@@ -28,16 +49,23 @@ def outlived_at(machine: Object, observed_since: datetime | None) -> datetime | 
 
 
 def miss_record(
-    machine: Object, *, is_missed: bool | None, observed_since: datetime | None, now: datetime
+    machine: Object,
+    *,
+    is_missed: bool | None,
+    observed_since: datetime | None,
+    now: datetime,
+    has_moved_before: bool = False,
 ) -> str | None:
     """Return the value that the Machine's annotation must have, or None if it must have none.
 
     Args:
-        is_missed: the result of a check that has just finished, or None if there is none.
+        machine: the member's Machine, or an empty object if it has none.
+        is_missed: the result of a Job that has just finished, or None if there is none.
+        has_moved_before: whether the pool's ledger lists the member as moved.
     """
     if is_missed is False:
         return None
-    if has_moved(machine):
+    if has_moved_before or has_moved(machine):
         return MOVED
     if keys.PAUSED in annotations_of(machine):
         return None  # Cluster API does not update its conditions.
@@ -45,8 +73,9 @@ def miss_record(
     became_ready = node_became_ready(machine)
     if since is None or (became_ready and became_ready > since):
         return format_time(now) if is_missed and became_ready else None
-    # Members are not updated while the state is held, so the Node may have gone down since the end of the wait.
-    ready_until = now if became_ready else _last_transition(machine)
+    # The Node may have gone down between the end of the wait and this reconcile.
+    changed = time_of(owner_condition(machine, "NodeReady").get("lastTransitionTime"))
+    ready_until = now if became_ready else changed
     deadline = outlived_at(machine, observed_since)
     if ready_until and deadline and ready_until >= deadline:
         return MOVED
@@ -54,11 +83,4 @@ def miss_record(
 
 
 def _missed_since(machine: Object) -> datetime | None:
-    with suppress(KeyError, ValueError):
-        return parse_time(annotations_of(machine)[keys.INSTANCE_MISSED])
-    return None
-
-
-def _last_transition(machine: Object) -> datetime | None:
-    changed = owner_condition(machine, "NodeReady").get("lastTransitionTime")
-    return parse_time(changed) if changed else None
+    return time_of(annotations_of(machine).get(keys.INSTANCE_MISSED))

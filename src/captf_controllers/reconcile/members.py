@@ -20,16 +20,14 @@ the same field, and the pool applies again at once with it.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Mapping
-from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 
 from captf_controllers import delays
-from captf_controllers.api import annotations as keys
 from captf_controllers.api import causes, labels, names, reasons
 from captf_controllers.api import conditions as types
-from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE_POOL_MACHINE
+from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL_MACHINE
 from captf_controllers.api.machinepool import TerraformMachinePoolSpec
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.cache.revalidation import WriteNeededError
@@ -38,7 +36,6 @@ from captf_controllers.contract.inputs import desired_replicas, replicas_problem
 from captf_controllers.contract.outputs import OutputsResult
 from captf_controllers.inputs.build import Inputs, InputsRequest, gather
 from captf_controllers.jobs.blocker import Blocker
-from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.json_paths import at
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.data_disks import MembersWithDisks
@@ -55,7 +52,6 @@ from captf_controllers.pool.member_status import (
 )
 from captf_controllers.pool.member_view import MODULE_CONFIGURATION, MemberView
 from captf_controllers.pool.module_hashes import module_hash
-from captf_controllers.pool.moved_members import miss_record
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.launch import job_inputs
 from captf_controllers.reconcile.launch.staleness import is_decision_stale
@@ -68,12 +64,10 @@ from captf_controllers.status.events import Events
 from captf_controllers.status.gate import Gate
 from captf_controllers.status.observation import Observation
 from captf_controllers.status.rejections import safe_message
-from captf_controllers.verification.job_facts import machines_of
 from captf_runtime.client.errors import AlreadyExists, ApiError, Conflict
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
     Object,
-    annotations_of,
     deletion_timestamp_of,
     is_deleting,
     labels_of,
@@ -94,7 +88,7 @@ def reconcile_members(scope: Scope) -> Children:
     if scope.deleting or not (pool := _pool_facts(scope.client, scope, scope.outputs.mapped)).has_members:
         return result
     scope.update_status(infrastructure_machine_kind=TERRAFORM_MACHINE_POOL_MACHINE.kind)
-    pool = replace(pool, missed_members=_missed_members(scope), observed_since=scope.observed_since)
+    pool = replace(pool, observed_since=scope.observed_since)
     cluster = scope.owners.cluster
     # A foreground deletion deletes the Machines before this object, whose deletion policy may be Retain.
     if not pool.machine_pool or cluster is None or is_deleting(pool.machine_pool) or is_deleting(cluster):
@@ -112,24 +106,6 @@ def reconcile_members(scope: Scope) -> Children:
         result.pending = _stalled(text)
         result.requeue_after = delays.GATE
     return result
-
-
-def record_moves_during_job(scope: Scope) -> None:
-    """Exempt the members whose Node outlives a missed instance while a Job of the pool runs.
-
-    `reconcile_members` waits for the end of the Job. By then, a health check may have failed for such a member.
-    """
-    if scope.kind != TERRAFORM_MACHINE_POOL or not scope.jobs.active or scope.paused or scope.deleting:
-        return
-    client = _client(scope.client, scope.env, scope)
-    with_disks = MembersWithDisks.of(scope.ledger)
-    for name, machine in machines_of(scope.env.cache, scope).items():
-        is_live = not is_deleting(machine) and is_owned(machine, scope.owners.owner or {})
-        if is_live and keys.INSTANCE_MISSED in annotations_of(machine):
-            record = miss_record(machine, is_missed=None, observed_since=scope.observed_since, now=scope.now)
-            # The wait for the Job requeues, and `reconcile_members` reports a lasting error.
-            with suppress(ApiError):
-                client.record_miss(machine, record, has_disks=name in with_disks)
 
 
 def add_members_input(
@@ -260,11 +236,6 @@ def _pool_facts(client: Verbs, evidence: Evidence, outputs: OutputsResult | None
         rollout_strategy=spec.rollout_strategy,
         with_disks=MembersWithDisks.of(evidence.ledger) if has_members else MembersWithDisks(),
     )
-
-
-def _missed_members(evidence: Evidence) -> Collection[str] | None:
-    check = evidence.jobs.newest(*BACKGROUND)
-    return check.verification.missed_members if check and check.verification else None
 
 
 def _with_addresses(

@@ -7,7 +7,8 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from captf_controllers.api.annotations import INSTANCE_MISSED, PAUSED
-from captf_controllers.pool.moved_members import miss_record
+from captf_controllers.pool.moved_members import is_member_missed, miss_record
+from captf_controllers.runner.plan.missing import ALL_RESOURCES, MAX_MISSING, resource_id
 from captf_runtime.objects import format_time
 
 
@@ -50,3 +51,24 @@ def test_frozen_condition_of_a_paused_machine_shows_no_move() -> None:
     paused = machine(MISSED, "True", 0)
     paused["metadata"]["annotations"][PAUSED] = ""
     assert miss_record(paused, is_missed=True, observed_since=at(0), now=at(30)) is None
+
+
+@pytest.mark.parametrize(("is_missed", "expected"), [(None, "moved"), (True, "moved"), (False, None)])
+def test_move_in_the_ledger_lasts_until_the_instance_is_found(is_missed, expected) -> None:
+    record = miss_record({}, is_missed=is_missed, observed_since=at(0), now=at(30), has_moved_before=True)
+    assert record == expected
+
+
+@pytest.mark.parametrize(
+    ("reported", "expected"),
+    [
+        (None, None),
+        ([], False),
+        ([resource_id("other")], False),
+        ([resource_id("member")], True),
+        ([resource_id(str(number)) for number in range(MAX_MISSING)], None),
+        ([ALL_RESOURCES], True),
+    ],
+)
+def test_result_shows_whether_a_member_was_missed(reported, expected) -> None:
+    assert is_member_missed("member", reported) is expected

@@ -21,6 +21,7 @@ from captf_controllers.json_paths import at, json_object, list_at, text_at
 from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.plan.ended_vms import Keep
 from captf_controllers.runner.plan.missing import (
+    ALL_RESOURCES,
     INSTANCE,
     MAX_MISSING,
     History,
@@ -136,6 +137,7 @@ class Verification:
         rejected: the providers whose resources all witnesses missed with them. Only a first apply has any.
         ready: the name of the machine, or of each pool member, whose Node is Ready.
         exempt: the pool's other members that only a user may replace. An apply would create a missing one again.
+        moved: the pool's members whose Node has outlived the loss of their instance.
         outputs_current: whether the outputs follow from the stored resources. A failed apply stores planned ones.
         noted: the `resource_id` of each resource in the Job's note, or None for a Job that drops no resource. An
             apply or a destroy drops a missing resource only if the state lists it as missing and the note names it.
@@ -153,6 +155,7 @@ class Verification:
     rejected: frozenset[str] = frozenset()
     ready: tuple[str, ...] = ()
     exempt: tuple[str, ...] = ()
+    moved: tuple[str, ...] = ()
     noted: frozenset[str] | None = None
     must_find_any: bool = False
     outputs_current: bool = False
@@ -179,12 +182,13 @@ class Verification:
         No approval covers a name that is not accepted. A resource that the state does not list as missing is retried
         without a user, unless changed settings may have caused the miss. A retry cannot rule that out.
 
-        A machine in use gets no plan either. The next check would supersede that plan, and hide the next steps.
+        A machine in use and a moved instance get no plan either. The next check would supersede that plan, and hide
+        the next steps.
         """
         step = self.next_step(refreshed)
         if not isinstance(step, Stop):
             return None
-        if step.is_first_miss or step.is_about_names or step.detail == _IN_USE:
+        if step.is_first_miss or step.is_about_names or step.detail in (_IN_USE, _MOVED):
             return step
         if refreshed.renamed:
             renamed = join_limited(sorted(refreshed.renamed), 100)
@@ -204,7 +208,7 @@ class Verification:
             return stop
         if stop := self._stop_for_name_in_doubt(refreshed):
             return stop
-        if stop := _stop_for_moved_instance(refreshed):
+        if stop := self._stop_for_moved_instance(refreshed, refreshed.missing_instances):
             return stop
         if stop := self._stop_for_renamed_resource(refreshed):
             return stop
@@ -213,6 +217,16 @@ class Verification:
         if stop := self._stop_for_ready_node(refreshed) or self._stop_for_unconfirmed_miss(refreshed):
             return stop
         return self._stop_for_machine_in_use(refreshed)
+
+    def _stop_for_moved_instance(self, refreshed: RefreshResult, instances: Iterable[str]) -> Stop | None:
+        """Stop if a Node has stayed Ready for ten minutes without its instance, which therefore runs somewhere else.
+
+        Args:
+            instances: the missing resources that may be a machine's instance.
+        """
+        moved = {one for one in instances if refreshed.missing[one].stage == Stage.MOVED}
+        moved |= refreshed.of_nodes(refreshed.missing, self.moved)
+        return Stop(sorted(moved), _MOVED) if moved else None
 
     def _stop_for_machine_in_use(self, refreshed: RefreshResult) -> Stop | None:
         """Stop if a machine's apply would create a missing VM or disk again, although the first one may be in use."""
@@ -291,8 +305,8 @@ class Verification:
         if stop := self._stop_for_name_in_doubt(planned):
             return stop
         instances = [address for address, one in planned.missing.items() if one.stage in INSTANCE]
-        if moved := [one for one in instances if planned.missing[one].stage == Stage.MOVED]:
-            return Stop(moved, _MOVED)
+        if stop := self._stop_for_moved_instance(planned, instances):
+            return stop
         if stop := _while_ready(instances, self.ready) or self._stop_for_returned_member(planned):
             return stop
         if not self._may_skip_refresh(planned):
@@ -432,6 +446,8 @@ class Verification:
         if (members := refreshed.missed_members) is None:
             return {}
         ready = members.intersection(self.ready)
+        if len(ready) > MAX_MISSING:
+            return {"missedMembers": [ALL_RESOURCES]}
         first = [*sorted(ready), *sorted(members - ready)][:MAX_MISSING]
         return {"missedMembers": [*map(resource_id, first)]}
 
@@ -444,12 +460,6 @@ def _ask_about_names(names: Mapping[str, tuple[str, str]]) -> Stop:
         "If another resource got its ID, see captf why"
     )
     return Stop([*names], detail, is_about_names=True)
-
-
-def _stop_for_moved_instance(refreshed: RefreshResult) -> Stop | None:
-    """Stop if the Node has stayed Ready for ten minutes without the instance, which therefore runs somewhere else."""
-    moved = [one for one in refreshed.missing_instances if refreshed.missing[one].stage == Stage.MOVED]
-    return Stop(sorted(moved), _MOVED) if moved else None
 
 
 def _while_ready(addresses: Sequence[str], ready: Sequence[str]) -> Stop | None:
@@ -517,6 +527,7 @@ def parse_verification(request: Mapping[str, Any], credentials: PodCredentials) 
         rejected=providers(filter(matches, list_at(request, "rejected"))) - accepted,
         ready=_texts(request, "ready"),
         exempt=_texts(request, "exempt"),
+        moved=_texts(request, "moved"),
         noted=frozenset(_texts(request, "noted")) if "noted" in request else None,
         must_find_any=request.get("mustFindAny") is True,
         outputs_current=request.get("outputsCurrent") is True,

@@ -1,0 +1,78 @@
+"""Records which members of a pool have an instance that has moved. `pool.moved_members` has the rule.
+
+This phase also runs during a Job and during the pool's deletion, and for a Machine that is terminating. The pool's
+ledger lists the moved members too, because a Retain keeps no Machine.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from contextlib import suppress
+
+from captf_controllers.api import annotations as keys
+from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE_POOL_MACHINE
+from captf_controllers.ledger import transitions
+from captf_controllers.ledger.data_disks import MembersWithDisks
+from captf_controllers.observe.evidence import Evidence, retained_by
+from captf_controllers.observe.exemptions import MOVED
+from captf_controllers.pool.moved_members import allows_missing, is_member_missed, miss_record
+from captf_controllers.reconcile.scope import Scope
+from captf_controllers.remediation import update_exemption
+from captf_controllers.verification.job_facts import machines_of
+from captf_runtime.client.errors import ApiError, NotFound
+from captf_runtime.objects import Object, annotations_of, name_of, uid_of
+
+
+def record_member_moves(scope: Scope) -> None:
+    """Update the record of each member whose instance a Job has missed, in the ledger and on its Machine."""
+    if scope.kind != TERRAFORM_MACHINE_POOL or scope.paused or _awaits_adoption(scope):
+        return
+    machines = machines_of(scope.env.cache, scope)
+    moved_before = scope.ledger.moved_members
+    reported = _reported_misses(scope)
+    records: dict[str, str] = {}
+    for name in machines.keys() | moved_before:
+        record = miss_record(
+            machines.get(name, {}),
+            is_missed=is_member_missed(name, reported),
+            observed_since=scope.observed_since,
+            now=scope.now,
+            has_moved_before=name in moved_before,
+        )
+        if record and not _is_loss_confirmed(scope, name):
+            records[name] = record
+
+    moved = {name for name, record in records.items() if record == MOVED}
+    if moved != moved_before:
+        scope.record(transitions.members_moved(scope.ledger, moved))
+    for name, machine in machines.items():
+        if name in records or keys.INSTANCE_MISSED in annotations_of(machine):
+            # The next reconcile retries, and the condition RequestRejected reports a lasting error.
+            with suppress(ApiError):
+                _annotate(scope, name, machine, records.get(name))
+
+
+def _awaits_adoption(evidence: Evidence) -> bool:
+    """Return whether the ledger is in Secrets that an earlier object has retained. Only an adoption changes those."""
+    durable = evidence.ledger.durable
+    return durable is not None and bool(retained_by([durable.secret]))
+
+
+def _reported_misses(evidence: Evidence) -> Collection[str] | None:
+    """Return the members that the newest of the Jobs that have just finished has missed, if one reports that."""
+    reports = (job.verification for job in evidence.jobs.finished)
+    return next((one.missed_members for one in reports if one and one.missed_members is not None), None)
+
+
+def _is_loss_confirmed(scope: Scope, member: str) -> bool:
+    with suppress(NotFound):
+        return allows_missing(scope.env.cache.get(TERRAFORM_MACHINE_POOL_MACHINE, member, scope.namespace))
+    return False
+
+
+def _annotate(scope: Scope, member: str, machine: Object, record: str | None) -> None:
+    if record != annotations_of(machine).get(keys.INSTANCE_MISSED):
+        # A conflict would lose the Job's result, so the patch has no resourceVersion.
+        patch = {"metadata": {"uid": uid_of(machine), "annotations": {keys.INSTANCE_MISSED: record}}}
+        machine = scope.client.patch(MACHINE, name_of(machine), patch, scope.namespace)
+    update_exemption(scope.client, machine, has_disks=member in MembersWithDisks.of(scope.ledger))
