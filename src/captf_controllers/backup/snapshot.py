@@ -32,7 +32,7 @@ from captf_runtime.objects import (
 )
 
 _SYSTEM_NAMESPACE: Final = "kube-system"
-_RETAINED_STATES: Final = f"{labels.TFSTATE},{labels.RETAINED_FROM_UID}"
+_STATES: Final = f"{labels.TFSTATE},{labels.MANAGED}"
 
 
 class Selection(NamedTuple):
@@ -119,7 +119,7 @@ class _Snapshot:
     report: Callable[[str], None]
 
     def namespace(self, name: str) -> Object:
-        # A team may get its Namespace, but not list it. This is the only read at a later revision.
+        # A team may get its Namespace, but not list it. This read is therefore at a later revision.
         try:
             return self.client.get(NAMESPACE, name)
         except NotFound:
@@ -135,8 +135,10 @@ class _Snapshot:
     def everything(self, kinds: Sequence[Kind]) -> list[Object]:
         found = [obj for kind in kinds for obj in self._list(kind)]
         namespaces = contents.namespaces_in_use(found)
-        for selector in (_RETAINED_STATES, labels.NOT_FOUND):
-            namespaces.update(map(namespace_of, self._list(SECRET, labelSelector=selector)))
+        # A state or a note can outlast its object. These lists only choose the namespaces, so any revision will do.
+        for selector in (_STATES, labels.NOT_FOUND):
+            for page in self.client.pages(SECRET, "", label_selector=selector, metadata_only=True):
+                namespaces.update(map(namespace_of, page))
         objects = [obj for obj in found if not namespace_of(obj) or namespace_of(obj) in namespaces]
         for namespace in sorted(namespaces):
             objects += self._core_objects(namespace)

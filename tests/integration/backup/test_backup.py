@@ -33,6 +33,12 @@ def test_backup_has_whole_namespaces_and_the_identities(site: Site) -> None:
     harness.create(NAMESPACE, {"metadata": {"name": "retired"}})
     retained = {labels.TFSTATE: "true", labels.MANAGED: "true", labels.RETAINED_FROM_UID: "earlier"}
     harness.create(SECRET, {"metadata": {"name": "retained", "labels": retained}}, "retired")
+    harness.create(NAMESPACE, {"metadata": {"name": "skipped"}})
+    orphaned = {labels.TFSTATE: "true", labels.MANAGED: "true"}
+    harness.create(SECRET, {"metadata": {"name": "orphaned", "labels": orphaned}}, "skipped")
+    harness.create(NAMESPACE, {"metadata": {"name": "plain-terraform"}})
+    foreign = {"name": "unrelated-state", "labels": {labels.TFSTATE: "true"}}
+    harness.create(SECRET, {"metadata": foreign}, "plain-terraform")
     harness.client.delete(SECRET, STATE, TEAM, propagation_policy="Background")
     harness.forget_requests()
 
@@ -49,6 +55,7 @@ def test_backup_has_whole_namespaces_and_the_identities(site: Site) -> None:
         f"TerraformClusterIdentity/{IDENTITY}",
         f"Secret/{IDENTITY}-credentials",
         "Secret/retained",
+        "Secret/orphaned",
         "ConfigMap/settings",
         "ServiceAccount/own",
     } <= items.keys()
