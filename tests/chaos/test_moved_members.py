@@ -247,3 +247,15 @@ def test_why_leads_through_the_removal_of_a_moved_member(fleet: Fleet, tmp_path)
     after_drain = " ".join(captf.run("why", *POOL_REF).text.split())
     assert f"{keys.DESTROY_INFRASTRUCTURE}={uid_of(env.object_of(ref))}/allow-missing" in after_drain
     assert classify(env.get(*POOL_REF)).needs_person
+
+
+@pytest.mark.parametrize("lag", [3, 8])
+def test_outdated_machine_in_the_cache_does_not_restore_the_record(fleet: Fleet, lag: int) -> None:
+    env, ref = fleet.env, fleet.members[0]
+    migrate(fleet, ref)
+    fleet.run(5)
+    env.cache.lag({MACHINE.kind: lag})
+    env.cloud.migrated.clear()
+    fleet.run(2 * BACKOFF_SECONDS)
+    assert not marks(fleet, ref)
+    assert MOVED_MEMBERS not in annotations_of(env.peek(SECRET, durable_inputs_secret(*POOL_REF)))

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 from contextlib import suppress
+from functools import partial
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE_POOL_MACHINE
@@ -32,14 +33,21 @@ def record_member_moves(scope: Scope) -> None:
     reported = _reported_misses(scope)
     records: dict[str, str] = {}
     for name in machines.keys() | moved_before:
-        record = miss_record(
-            machines.get(name, {}),
+        record_for = partial(
+            miss_record,
             is_missed=is_member_missed(name, reported),
             observed_since=scope.observed_since,
             now=scope.now,
             has_moved_before=name in moved_before,
         )
-        if record and not _is_loss_confirmed(scope, name):
+        record = record_for(machines.get(name, {}))
+        if not record or _is_loss_confirmed(scope, name):
+            continue
+        if record == MOVED and name not in moved_before:
+            # The cached Machine may still have a record that the previous reconcile has removed.
+            machines[name] = _read_again(scope, machines[name])
+            record = record_for(machines[name])
+        if record:
             records[name] = record
 
     moved = {name for name, record in records.items() if record == MOVED}
@@ -68,6 +76,13 @@ def _is_loss_confirmed(scope: Scope, member: str) -> bool:
     with suppress(NotFound):
         return allows_missing(scope.env.cache.get(TERRAFORM_MACHINE_POOL_MACHINE, member, scope.namespace))
     return False
+
+
+def _read_again(scope: Scope, machine: Object) -> Object:
+    """Return the Machine from the API server, or the cached one if it no longer exists."""
+    with suppress(NotFound):
+        return scope.client.get(MACHINE, name_of(machine), scope.namespace)
+    return machine
 
 
 def _annotate(scope: Scope, member: str, machine: Object, record: str | None) -> None:
