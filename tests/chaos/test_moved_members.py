@@ -259,3 +259,26 @@ def test_outdated_machine_in_the_cache_does_not_restore_the_record(fleet: Fleet,
     fleet.run(2 * BACKOFF_SECONDS)
     assert not marks(fleet, ref)
     assert MOVED_MEMBERS not in annotations_of(env.peek(SECRET, durable_inputs_secret(*POOL_REF)))
+
+
+@pytest.mark.parametrize("machine", ["live", "deleted"])
+def test_edit_offers_no_plan_that_creates_or_drops_a_moved_member(fleet: Fleet, machine: str) -> None:
+    env = fleet.env
+    resources = env.cloud.tracked(fleet.members[0])
+    ref = lose_node_of_moved_member(fleet)
+    if machine == "deleted":
+        fleet.delete_machine(ref)
+    actions.change_size(env, POOL_REF, 2)
+    fleet.run(BACKOFF_SECONDS)
+    assert env.status_and_reason(*POOL_REF, "ApplyJobSucceeded") == "False/ApplyFailed"
+    actions.approve_plans(env, POOL_REF)
+    fleet.run(BACKOFF_SECONDS)
+    assert env.cloud.tracked(ref) == resources
+
+    env.cloud.migrated.clear()
+    actions.cut_off_node(env, ref, False)
+    fleet.wait_for(
+        "the edit is applied",
+        lambda: env.status_and_reason(*POOL_REF, "ApplyJobSucceeded").startswith("True"),
+        2 * BACKOFF_SECONDS,
+    )

@@ -190,6 +190,9 @@ class Verification:
             return None
         if step.is_first_miss or step.is_about_names or step.detail in (_IN_USE, _MOVED):
             return step
+        if moved := refreshed.of_nodes(refreshed.missing, self.moved):
+            blocker = f"{join_limited(sorted(moved), 100)} may run on another host"
+            return step._replace(effect=f"{step.effect}, and no plan can be approved while {blocker}")
         if refreshed.renamed:
             renamed = join_limited(sorted(refreshed.renamed), 100)
             return step._replace(
