@@ -12,7 +12,15 @@ from tests.chaos.invariants import conditions_of
 from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, REFRESH_SECONDS, migrate, servers
 from tests.chaos.test_overlapping_faults import restore_management_cluster
 from tests.chaos.test_rule_pairs import destroy_retained
-from tests.chaos.test_workflows import BACKOFF_SECONDS, Event, check, crash, fail_next_job, rotate_key
+from tests.chaos.test_workflows import (
+    BACKOFF_SECONDS,
+    Event,
+    check,
+    crash,
+    fail_next_job,
+    rotate_key,
+    use_wrong_key,
+)
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM
 
@@ -282,3 +290,19 @@ def test_edit_offers_no_plan_that_creates_or_drops_a_moved_member(fleet: Fleet, 
         lambda: env.status_and_reason(*POOL_REF, "ApplyJobSucceeded").startswith("True"),
         2 * BACKOFF_SECONDS,
     )
+
+
+def test_why_does_not_blame_a_move_if_the_destroy_has_a_wrong_key(fleet: Fleet, tmp_path) -> None:
+    env = fleet.env
+    captf = CommandLine(env, env.server.kubeconfig(tmp_path / "config"))
+    advice = "after you have deleted the VM and any copies of its disks on its new host"
+    lose_node_of_moved_member(fleet)
+    actions.delete(env, POOL_REF)
+    fleet.run(BACKOFF_SECONDS)
+    assert advice in " ".join(captf.run("why", *POOL_REF).text.split())
+
+    use_wrong_key(fleet)
+    fleet.run(2 * BACKOFF_SECONDS)
+    report = " ".join(captf.run("why", *POOL_REF).text.split())
+    assert "may select another cloud account" in report
+    assert advice not in report

@@ -46,9 +46,11 @@ UNKNOWN = "unknown"
 MAX_PROVIDERS = 8
 MAX_PROVIDER_LENGTH = 64
 _LOCKED_PROVIDER = re.compile(r'^provider "[^"/]*/([^"]+)"', re.MULTILINE)
+#: The part of a Job's message that shows that it has stopped for a moved instance.
+PROBABLY_MOVED = "the instance has probably moved to another host"
 _MOVED = (
-    "although its Node stayed Ready for ten minutes, so the instance has probably moved to another host. Move it "
-    "back, or follow the steps of captf why, which drain the Node before you delete the instance"
+    f"although its Node stayed Ready for ten minutes, so {PROBABLY_MOVED}. Move it back, or follow the steps of "
+    "captf why, which drain the Node before you delete the instance"
 )
 _FIRST_MISS = (
     "for the first time. CAPTF retries, and treats a resource as deleted only if a second Job misses it"
