@@ -52,6 +52,10 @@ _MOVED = (
     f"although its Node stayed Ready for ten minutes, so {PROBABLY_MOVED}. Move it back, or follow the steps of "
     "captf why, which drain the Node before you delete the instance"
 )
+_MOVED_AND_UNREAD = (
+    f"because the refresh failed first, and {PROBABLY_MOVED}. "
+    "Fix the error in the Job's logs, or follow the steps of captf why"
+)
 _FIRST_MISS = (
     "for the first time. CAPTF retries, and treats a resource as deleted only if a second Job misses it"
 )
@@ -312,6 +316,9 @@ class Verification:
         instances = [address for address, one in planned.missing.items() if one.stage in INSTANCE]
         if stop := self._stop_for_moved_instance(planned, instances):
             return stop
+        # The state of a pool does not list a moved instance as missing, because each check stops for it.
+        if unread := planned.of_nodes(planned.unread_instances, self.moved):
+            return Stop(sorted(unread), _MOVED_AND_UNREAD)
         if stop := _while_ready(instances, self.ready) or self._stop_for_returned_member(planned):
             return stop
         if not self._may_skip_refresh(planned):
