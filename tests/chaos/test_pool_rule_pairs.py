@@ -7,14 +7,16 @@ member whose creation got no response, so those tests use a `CloudPool`.
 from __future__ import annotations
 
 import pytest
-from tests.chaos import actions
+from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import POOL_REF, ObjectRef
+from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, PLAIN_VMS, WITH_DATA, Fleet
+from tests.chaos.moves import move_cluster
 from tests.chaos.rollout_rules import created_sizes
-from tests.chaos.test_overlapping_faults import delete_digest, power_off, power_on
+from tests.chaos.test_moved_members import end_move, lose_node_of_moved_member
+from tests.chaos.test_overlapping_faults import delete_digest, power_off, power_on, restore_management_cluster
 from tests.chaos.test_rollouts import rolling_pool
-from tests.chaos.test_workflows import BACKOFF_SECONDS, check
+from tests.chaos.test_workflows import BACKOFF_SECONDS, Event, check, use_wrong_key
 from tests.integration.reconcile.test_pool_edits import DATA_DISKS, NEW_OS, SILENT, start
 from tests.integration.reconcile.test_pool_unanswered import confirm
 from tests.support.environment import Harness
@@ -84,6 +86,75 @@ def test_manifest_is_not_replaced_between_two_checks_of_a_missed_member(
     manifest = actions.as_manifest(module_env.get(*POOL_REF))
     with pytest.raises(Invalid, match="no other copy"):
         module_env.client.update(TERRAFORM_MACHINE_POOL, manifest)
+
+
+def scale_to_zero(fleet: Fleet, ref: ObjectRef) -> None:
+    machine_pool.scale(fleet.env, 0)
+
+
+def request_remediation(fleet: Fleet, ref: ObjectRef) -> None:
+    actions.request_remediation(fleet.env, ref)
+
+
+def move_and_delete_machine(fleet: Fleet, ref: ObjectRef) -> None:
+    assert move_cluster(fleet.env, CLUSTER_REF)
+    fleet.run(BACKOFF_SECONDS)
+    fleet.delete_machine(ref)
+
+
+def delete_machine_with_wrong_key(fleet: Fleet, ref: ObjectRef) -> None:
+    use_wrong_key(fleet)
+    fleet.delete_machine(ref)
+    fleet.run(BACKOFF_SECONDS)
+    fleet.rotate_key()
+
+
+def delete_machine_and_restore(fleet: Fleet, ref: ObjectRef) -> None:
+    fleet.delete_machine(ref)
+    fleet.run(100)
+    restore_management_cluster(fleet, ref)
+    fleet.run(BACKOFF_SECONDS)
+    fleet.delete_machine(ref)  # The restored Machine is not terminating.
+
+
+@pytest.mark.parametrize(
+    "event",
+    [
+        scale_to_zero,
+        request_remediation,
+        move_and_delete_machine,
+        delete_machine_with_wrong_key,
+        delete_machine_and_restore,
+    ],
+)
+def test_each_removal_of_a_moved_member_waits_for_allow_missing(
+    module_env: CheckedEnvironment, event: Event
+) -> None:
+    fleet = Fleet(module_env, WITH_DATA, size=0, members=2)
+    resources = module_env.cloud.tracked(fleet.members[0])
+    ref = lose_node_of_moved_member(fleet)
+    event(fleet, ref)
+    fleet.run(2 * BACKOFF_SECONDS)
+    assert ref not in fleet.members
+    assert module_env.cloud.tracked(ref) == resources
+
+    end_move(fleet, ref, "allow-missing", ref)
+    fleet.wait_until_destroyed(ref, within=3 * BACKOFF_SECONDS)
+    fleet.wait_until_pool_is_complete(within=BACKOFF_SECONDS)
+
+
+@pytest.mark.parametrize("deleted", ["Machine", "pool"])
+def test_single_miss_before_a_long_drain_needs_no_person(
+    module_env: CheckedEnvironment, deleted: str
+) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
+    ref = fleet.members[0]
+    actions.respond_not_found(module_env, ref, 30, "server")
+    check(fleet, ref)
+    fleet.delete_machine(ref, drain_seconds=1500)
+    if deleted == "pool":
+        actions.delete(module_env, POOL_REF)
+    fleet.wait_until_destroyed(POOL_REF if deleted == "pool" else ref, within=1500 + BACKOFF_SECONDS)
 
 
 def roll_out_without_response(pool: CloudPool) -> str:
