@@ -306,3 +306,17 @@ def test_why_does_not_blame_a_move_if_the_destroy_has_a_wrong_key(fleet: Fleet, 
     report = " ".join(captf.run("why", *POOL_REF).text.split())
     assert "may select another cloud account" in report
     assert advice not in report
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_condition_names_the_moved_member_that_stops_the_scaling(fleet: Fleet, replicas: int) -> None:
+    ref, other = fleet.members
+    actions.annotate_machine(fleet.env, other, keys.DELETE_MACHINE, "")
+    migrate(fleet, ref)
+    fleet.run(5)
+    assert members_message(fleet) == "2 of 2 members are ready"
+
+    machine_pool.scale(fleet.env, replicas)
+    fleet.run(BACKOFF_SECONDS)
+    assert members_message(fleet).startswith(f"The VM of member {ref.name} has probably moved")
+    assert classify(fleet.env.get(*POOL_REF)).needs_person
