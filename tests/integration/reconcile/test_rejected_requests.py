@@ -8,11 +8,12 @@ from tests.support.steps import check, do, given, inject, reconcile, run_steps
 
 from captf_controllers.advice.classification import classify
 from captf_controllers.api import names
+from captf_controllers.api.annotations import BLOCK_MOVE
 from captf_controllers.controllers.setup import RETRY_LIMITS
 from captf_controllers.jobs.views import view_job
 from captf_controllers.status.rejections import safe_message
 from captf_runtime.client import ApiError
-from captf_runtime.objects import JOB, name_of, namespace_of
+from captf_runtime.objects import JOB, annotations_of, name_of, namespace_of
 from captf_runtime.queue.ratelimit import RateLimiter
 from captf_runtime.testing.faults import Match, error, unavailable
 
@@ -200,4 +201,15 @@ def test_object_is_requeued_if_the_removal_of_the_condition_conflicts(machine_ca
     assert 0 < case.reconcile() <= 60
     run_steps(case, is_reported, inject.clear_api_faults)
     assert case.reconcile() > 60
+    run_steps(case, is_not_reported)
+
+
+def test_reconcile_that_patches_only_annotations_removes_the_condition(case: Case) -> None:
+    """An externally managed object reads its run lease before it removes the block-move annotation."""
+    run_steps(case, given.provisioned, do.mark_externally_managed)
+    reject(case, Match("get", "leases"), code=403)
+    run_steps(case, reconcile.raises(), is_reported, inject.clear_api_faults)
+    assert BLOCK_MOVE in annotations_of(case.object)
+    case.reconcile()
+    assert BLOCK_MOVE not in annotations_of(case.object)
     run_steps(case, is_not_reported)
