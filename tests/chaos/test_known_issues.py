@@ -90,6 +90,33 @@ def test_state_that_arrives_late_is_no_harm(env: CheckedEnvironment) -> None:
     assert not env.cloud.excused
 
 
+def test_vm_that_a_later_restore_tracks_again_is_no_harm(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.all_ready)
+    actions.take_backup(env, MACHINE_REF)
+    complete = env.backup
+    actions.delete_secrets(env, MACHINE_REF, "state")
+    actions.delete(env, MACHINE_REF)
+    actions.take_backup(env, MACHINE_REF)
+    for _ in range(2):
+        actions.restore_backup(env, MACHINE_REF, RestoreOptions(Tool.VELERO))
+        env.check_invariants()
+        assert env.cloud.excused == {(KnownIssue.NOT_IN_BACKUP, MACHINE_REF.name)}
+    env.backup = complete
+    actions.restore_backup(env, MACHINE_REF, RestoreOptions(Tool.VELERO))
+    env.check_invariants()
+    assert env.state_of(MACHINE_REF).ids == tuple(env.cloud.tracked(MACHINE_REF))
+    assert not env.cloud.excused
+
+
+def test_harm_stays_while_another_vm_of_the_machine_is_not_in_the_backup() -> None:
+    values = Values("north", None, None, None, "identity", "a:1")
+    server = Resource(MACHINE_REF, values, Run("apply", "apply", MACHINE_REF, StoredState(())), "server")
+    cloud = Cloud(existing={"first": server, "second": server})
+    cloud.record_restore(known=(), lost=())
+    cloud.track_again(["first"])
+    assert cloud.excused == {(KnownIssue.NOT_IN_BACKUP, MACHINE_REF.name)}
+
+
 def test_state_of_a_skipped_object_must_be_reported(
     env: CheckedEnvironment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
