@@ -729,7 +729,7 @@ def restore_backup(env: CheckedEnvironment, ref: ObjectRef, options: RestoreOpti
     cluster_backup.lose_namespace(env)
     env.late_secrets = cluster_backup.restore_backup(env, env.backup.content, options)
     if is_etcd:
-        _roll_back_jobs(env)
+        _roll_back_jobs(env, env.backup)
     env.record_new_jobs(restored=True)
     env.restart_manager()
     env.events.events.clear()
@@ -773,7 +773,7 @@ def restore_late_secrets(env: CheckedEnvironment, ref: ObjectRef) -> None:
     env.late_secrets = cluster_backup.Backup()
 
 
-def _roll_back_jobs(env: CheckedEnvironment) -> None:
+def _roll_back_jobs(env: CheckedEnvironment, backup: TakenBackup) -> None:
     """After an etcd restore, a Job without a pod runs again. A pod that was running has lost its container."""
     for job in env.unfinished_jobs():
         if env.peek(POD, pod_name(job)) is None:
@@ -788,6 +788,7 @@ def _roll_back_jobs(env: CheckedEnvironment) -> None:
                 inputs_lost=run.inputs_lost,
                 owner_uid=run.owner_uid,
             )
+            backup.runs.append(env.run_of(job))  # The backup includes the Job of this run.
         else:
             env.remove(POD, pod_name(job))
             env.end_job(job, succeeded=False)

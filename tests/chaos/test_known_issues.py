@@ -117,6 +117,18 @@ def test_harm_stays_while_another_vm_of_the_machine_is_not_in_the_backup() -> No
     assert cloud.excused == {(KnownIssue.NOT_IN_BACKUP, MACHINE_REF.name)}
 
 
+@pytest.mark.parametrize("tool", Tool)
+def test_backup_includes_a_job_that_runs_after_an_etcd_restore(env: CheckedEnvironment, tool: Tool) -> None:
+    """Only an etcd snapshot hides that its pending Job may have run since."""
+    starting_points.reset(env, starting_points.machine_and_pool_applying)
+    actions.restore_backup(env, POOL_REF, RestoreOptions(Tool.ETCD))
+    actions.finish_job(env, POOL_REF, "succeeded")
+    assert env.cloud.tracked(POOL_REF)
+    actions.restore_backup(env, POOL_REF, RestoreOptions(tool))
+    actions.run_normally(env, 2)
+    assert bool(env.cloud.excused) == (tool is Tool.ETCD)
+
+
 def test_state_of_a_skipped_object_must_be_reported(
     env: CheckedEnvironment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
