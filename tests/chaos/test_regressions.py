@@ -14,7 +14,7 @@ from tests.support.environment import TEAM, Outcome
 
 from captf_controllers.api import ledger_keys, names, storage_keys
 from captf_controllers.api.kinds import MACHINE
-from captf_runtime.objects import JOB, NAMESPACE, POD, Object, annotations_of, name_of
+from captf_runtime.objects import JOB, NAMESPACE, POD, SECRET, Object, annotations_of, name_of
 from captf_runtime.testing import faults
 
 
@@ -556,3 +556,39 @@ def test_abandon_names_a_crd_that_was_deleted_after_the_object(env: CheckedEnvir
     env.checked_reconcile(MACHINE_REF)
     (event,) = env.events.of("InfrastructureAbandoned")
     assert "(Paused CRDDeleted)" in event["note"]
+
+
+@pytest.mark.parametrize("loses_inputs", [False, True])
+def test_successful_apply_is_in_doubt_only_without_its_job_and_its_inputs(
+    env: CheckedEnvironment, loses_inputs: bool
+) -> None:
+    start_first_apply(env, CLUSTER_REF)
+    actions.finish_job(env, CLUSTER_REF, "succeeded")
+    actions.delete_finished_jobs(env, CLUSTER_REF)
+    if loses_inputs:
+        actions.delete_secrets(env, CLUSTER_REF, "inputs")
+    env.advance(601)
+    env.settle(*CLUSTER_REF)
+    expected = "False/ApplyOutcomeUnknown" if loses_inputs else "True/StateRead"
+    assert env.status_and_reason(*CLUSTER_REF, "StateReadable") == expected
+    actions.abandon(env, CLUSTER_REF, "uid")
+    actions.delete(env, CLUSTER_REF)
+    actions.run_normally(env, 3)
+    assert not env.has_finalizer(CLUSTER_REF)
+
+
+def test_garbage_collector_removes_the_mirror_of_an_object_whose_identity_is_unknown(
+    env: CheckedEnvironment,
+) -> None:
+    starting_points.reset(env, starting_points.all_ready)
+    actions.delete_secrets(env, MACHINE_REF, "inputs")
+    for ref in (POOL_REF, CLUSTER_REF):
+        actions.manage_externally(env, ref, True)
+        actions.delete(env, ref)
+        env.checked_reconcile(ref)
+    env.collect_garbage()
+    actions.set_deletion_policy(env, MACHINE_REF, "Retain")
+    actions.delete(env, MACHINE_REF)
+    actions.run_normally(env, 3)
+    assert not env.has_finalizer(MACHINE_REF)
+    assert env.peek(SECRET, names.credential_mirror("cloud")) is None

@@ -108,7 +108,10 @@ def check_released_object_leaves_the_mirror(env: CloudEnvironment, reconcile: Re
     obj = reconcile.released
     if obj is None or not reconcile.terminal_events or reconcile.disturbed:
         return
-    is_unknown = not env.has_owner(obj) and facts.may_lack_inputs(env, reconcile.ref, reconcile.secrets)
+    # Only the inputs and the TerraformCluster name the identity that an object inherits.
+    lacks_cluster = reconcile.ref != CLUSTER_REF and env.object_of(CLUSTER_REF) is None
+    lacks_inputs = facts.may_lack_inputs(env, reconcile.ref, reconcile.secrets)
+    is_unknown = lacks_inputs and (lacks_cluster or not env.has_owner(obj))
     if is_unknown or facts.is_external(obj):
         return  # The release does not know the identity, so the garbage collector removes the reference.
     mirrors = [one for one in reconcile.stored[SECRET] if labels.MIRRORED in labels_of(one)]

@@ -145,6 +145,8 @@ def _causes(env: CloudEnvironment, reconcile: Reconcile, obj: Object) -> dict[st
     is_in_doubt |= any(run.op == "restore" for run in applies)
     lacks_credentials = facts.may_lack_credentials(env) or reconcile.stale or reconcile.disturbed
     lacks_inputs = facts.may_lack_inputs(env, ref, reconcile.secrets)
+    # Only its Job and the inputs Secret show that an apply has succeeded, until the manager has recorded that.
+    is_in_doubt |= lacks_inputs and any(run.is_unrecorded for run in applies)
     # Only the inputs and the TerraformCluster name the identity that an object inherits.
     cluster = env.object_of(CLUSTER_REF)
     lacks_credentials |= ref != CLUSTER_REF and lacks_inputs and not (cluster and env.has_owner(cluster))
