@@ -7,7 +7,7 @@ import re
 import pytest
 
 from captf_controllers.api import names
-from captf_controllers.pool.scaling_and_rollout import MAX_BURST, Changes, Member, decide
+from captf_controllers.pool.scaling_and_rollout import MAX_BURST, Changes, Member, decide, observe
 
 
 def test_new_members_go_to_the_emptiest_failure_domains() -> None:
@@ -137,3 +137,21 @@ def test_unanswered_creation_does_not_take_the_place_of_a_deleted_member(
     ]
     changes = decide(members, replicas, [])
     assert (len(changes.add), list(changes.remove)) == (added, removed)
+
+
+@pytest.mark.parametrize(
+    ("stage", "reason", "message"),
+    [
+        ("held", "MemberDeletionHeld", "other"),
+        ("draining", "MemberDraining", "other"),
+        ("drained", "MemberNotReady", "moved"),
+        ("active", "MembersReady", "2 of 2 members are ready"),
+    ],
+)
+def test_moved_member_is_reported_only_if_it_causes_the_wait(stage, reason, message) -> None:
+    members = [
+        Member(name="a", ready=True, has_moved=True, waiting_for="moved"),
+        Member(name="b", ready=True, stage=stage, waiting_for="other"),
+    ]
+    condition = observe(members, Changes((), {}), 2)
+    assert (condition.reason, condition.message) == (reason, message)
