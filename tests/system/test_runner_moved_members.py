@@ -70,3 +70,12 @@ def test_destroy_stops_if_its_failed_refresh_has_not_reached_a_moved_member(pool
     ran = pool.verify("destroy", moved=["a"], noted=noted)
     assert "prod.east/a-disk" in pool.cloud.servers()
     assert "has probably moved to another host" in ran.error["tail"]
+
+
+def test_destroy_with_other_settings_warns_about_the_account_instead(pool: AppliedModule) -> None:
+    (pool.module / "lookup.tf").write_text(RETIRED_IMAGE)
+    (pool.module / "server_override.tf").write_text(BEHIND_LOOKUP)
+    ran = pool.verify("destroy", moved=["a"], changed=["variables.region"])
+    assert "prod.east/a-disk" in pool.cloud.servers()
+    assert "the cloud account and region are unchanged" in ran.error["tail"]
+    assert "has probably moved" not in ran.error["tail"]

@@ -313,6 +313,9 @@ class Verification:
         """
         if stop := self._stop_for_name_in_doubt(planned):
             return stop
+        if self.moved and not self._may_skip_refresh(planned):
+            # In another account, the override for the moved member would leave all others running.
+            return Step.REQUIRE_REFRESH
         instances = [address for address, one in planned.missing.items() if one.stage in INSTANCE]
         if stop := self._stop_for_moved_instance(planned, instances):
             return stop
