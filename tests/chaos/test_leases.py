@@ -18,7 +18,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.chaos import actions
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, POOL_REF, ObjectRef
-from tests.chaos.cloud_environment import CloudEnvironment, is_finished
+from tests.chaos.cloud_environment import CloudEnvironment, is_finished, ref_of
 from tests.chaos.invariants import check_jobs_do_not_overlap
 from tests.chaos.profile import chaos_profile, lags
 from tests.support.environment import KINDS, TEAM, Crash, Harness, SkippingClock
@@ -242,6 +242,8 @@ def test_jobs_of_two_leaders_never_overlap(
             for job in env.unfinished_jobs():
                 env.runner.finish(job)
             managers.end_pods(env.running_pods())
-            env.reconcile(*ref)
+            # A crash can leave a Job without its Secret. Only the reconcile of its own object repairs that.
+            for each in dict.fromkeys([*map(ref_of, env.unfinished_jobs()), ref]):
+                env.reconcile(*each)
             env.advance(61)
         assert env.find(*ref) is None
