@@ -53,11 +53,15 @@ def record_member_moves(scope: Scope) -> None:
     moved = {name for name, record in records.items() if record == MOVED}
     if moved != moved_before:
         scope.record(transitions.members_moved(scope.ledger, moved))
-    for name, machine in machines.items():
-        if name in records or keys.INSTANCE_MISSED in annotations_of(machine):
-            # The next reconcile retries, and the condition RequestRejected reports a lasting error.
-            with suppress(ApiError):
-                _annotate(scope, name, machine, records.get(name))
+    annotated = {name for name, one in machines.items() if keys.INSTANCE_MISSED in annotations_of(one)}
+    affected = [name for name in machines if name in records or name in annotated]
+    if not affected:
+        return
+    with_disks = MembersWithDisks.of(scope.ledger)
+    for name in affected:
+        # The next reconcile retries, and the condition RequestRejected reports a lasting error.
+        with suppress(ApiError):
+            _annotate(scope, machines[name], records.get(name), has_disks=name in with_disks)
 
 
 def _awaits_adoption(evidence: Evidence) -> bool:
@@ -85,9 +89,9 @@ def _read_again(scope: Scope, machine: Object) -> Object:
     return machine
 
 
-def _annotate(scope: Scope, member: str, machine: Object, record: str | None) -> None:
+def _annotate(scope: Scope, machine: Object, record: str | None, *, has_disks: bool) -> None:
     if record != annotations_of(machine).get(keys.INSTANCE_MISSED):
         # A conflict would lose the Job's result, so the patch has no resourceVersion.
         patch = {"metadata": {"uid": uid_of(machine), "annotations": {keys.INSTANCE_MISSED: record}}}
         machine = scope.client.patch(MACHINE, name_of(machine), patch, scope.namespace)
-    update_exemption(scope.client, machine, has_disks=member in MembersWithDisks.of(scope.ledger))
+    update_exemption(scope.client, machine, has_disks=has_disks)
