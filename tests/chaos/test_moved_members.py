@@ -33,6 +33,7 @@ from captf_controllers.runner.plan.missing import MAX_MISSING
 from captf_runtime.objects import SECRET, annotations_of, name_of, uid_of
 
 OUTAGE_SECONDS = NODE_SECONDS + BACKOFF_SECONDS + 2 * CONFIRM_SECONDS
+OVERRIDE_FOR_MOVED_VM = "after you have deleted the VM and any copies of its disks on its new host"
 
 
 @pytest.fixture(params=SHAPES, ids=lambda shape: shape.name)
@@ -292,20 +293,36 @@ def test_edit_offers_no_plan_that_creates_or_drops_a_moved_member(fleet: Fleet, 
     )
 
 
+def test_destroy_names_a_second_missed_member_before_it_offers_the_override(fleet: Fleet, tmp_path) -> None:
+    env, second = fleet.env, fleet.members[1]
+    captf = CommandLine(env, env.server.kubeconfig(tmp_path / "config"))
+    lose_node_of_moved_member(fleet)
+    env.cloud.migrated.update(servers(fleet, second))
+    actions.delete(env, POOL_REF)
+    fleet.run(2 * JOB_SECONDS)
+    report = " ".join(captf.run("why", *POOL_REF).text.split())
+    assert f"the Node of {second.name} is Ready" in report
+    assert OVERRIDE_FOR_MOVED_VM not in report
+
+    fleet.run(OUTLIVE_SECONDS + BACKOFF_SECONDS)
+    report = " ".join(captf.run("why", *POOL_REF).text.split())
+    assert second.name in report
+    assert OVERRIDE_FOR_MOVED_VM in report
+
+
 def test_why_does_not_blame_a_move_if_the_destroy_has_a_wrong_key(fleet: Fleet, tmp_path) -> None:
     env = fleet.env
     captf = CommandLine(env, env.server.kubeconfig(tmp_path / "config"))
-    advice = "after you have deleted the VM and any copies of its disks on its new host"
     lose_node_of_moved_member(fleet)
     actions.delete(env, POOL_REF)
     fleet.run(BACKOFF_SECONDS)
-    assert advice in " ".join(captf.run("why", *POOL_REF).text.split())
+    assert OVERRIDE_FOR_MOVED_VM in " ".join(captf.run("why", *POOL_REF).text.split())
 
     use_wrong_key(fleet)
     fleet.run(2 * BACKOFF_SECONDS)
     report = " ".join(captf.run("why", *POOL_REF).text.split())
     assert "may select another cloud account" in report
-    assert advice not in report
+    assert OVERRIDE_FOR_MOVED_VM not in report
 
 
 @pytest.mark.parametrize("replicas", [1, 3])

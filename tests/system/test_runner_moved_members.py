@@ -56,6 +56,13 @@ def test_job_stops_for_a_moved_member_whose_node_is_down(pool: AppliedModule, op
     assert ran.error["tail"].startswith(f"cannot find {A} although its Node stayed Ready for ten minutes")
 
 
+@pytest.mark.parametrize("op", ["refresh", "destroy"])
+def test_stop_names_a_ready_member_that_has_not_counted_as_moved_yet(pool: AppliedModule, op: str) -> None:
+    pool.cloud.delete("prod.east/b")
+    ran = pool.blocked(op, moved=["a"], ready=["b"])
+    assert "although the Node of b is Ready" in ran.error["tail"]
+
+
 def test_apply_of_an_edit_offers_no_plan_that_drops_a_moved_member(pool: AppliedModule) -> None:
     pool.configure(servers=["b"])
     ran = pool.blocked("apply", moved=["a"], changed=["variables.size"])

@@ -235,7 +235,11 @@ class Verification:
         """
         moved = {one for one in instances if refreshed.missing[one].stage == Stage.MOVED}
         moved |= refreshed.of_nodes(refreshed.missing, self.moved)
-        return Stop(sorted(moved), _MOVED) if moved else None
+        if not moved:
+            return None
+        # The override that ends this stop covers the whole pool, so the ten minutes of other members must end first.
+        undecided = (refreshed.missed_members or set()).intersection(self.ready).difference(self.moved)
+        return _while_ready([*refreshed.missing], sorted(undecided)) or Stop(sorted(moved), _MOVED)
 
     def _stop_for_machine_in_use(self, refreshed: RefreshResult) -> Stop | None:
         """Stop if a machine's apply would create a missing VM or disk again, although the first one may be in use."""
