@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass
-from typing import Generic, TypeVar
+from typing import TypeVar
 
 from tenacity import RetryCallState, Retrying, retry_if_exception, stop_after_attempt
 
@@ -78,56 +77,24 @@ def call_with_retries(
     Raises:
         ApiError: The last error, if it is not retryable, the attempts or the time ran out, or the client stopped.
     """
-    return _RETRYING(_Request(attempt, write, sleep, remaining))
 
+    def is_exhausted(state: RetryCallState) -> bool:
+        return state.attempt_number == ATTEMPTS or state.upcoming_sleep >= remaining()
 
-@dataclass(frozen=True, slots=True)
-class _Request(Generic[T]):
-    """The arguments of one `call_with_retries`."""
+    def pause(state: RetryCallState) -> None:
+        error = _error_of(state)
+        if isinstance(error, ApiError) and sleep(state.upcoming_sleep, error):
+            raise error
 
-    attempt: Callable[[], T]
-    write: bool
-    sleep: Callable[[float, ApiError], bool]
-    remaining: Callable[[], float]
+    def policy() -> Retrying:
+        return Retrying(
+            wait=lambda state: retry_delay(state.attempt_number, _error_of(state), random.uniform),
+            stop=is_exhausted,
+            before_sleep=pause,
+            sleep=lambda _seconds: None,  # `pause` sleeps, because this hook does not get the error.
+        )
 
-    def __call__(self) -> T:
-        return self.attempt()
-
-
-def _request_of(state: RetryCallState) -> _Request[object]:
-    assert isinstance(state.fn, _Request)
-    return state.fn
-
-
-def _error_of(state: RetryCallState) -> BaseException | None:
-    return state.outcome.exception() if state.outcome else None
-
-
-def _should_retry(state: RetryCallState) -> bool:
-    error = _error_of(state)
-    return error is not None and is_retryable(error, write=_request_of(state).write)
-
-
-def _is_exhausted(state: RetryCallState) -> bool:
-    return state.attempt_number == ATTEMPTS or state.upcoming_sleep >= _request_of(state).remaining()
-
-
-def _pause(state: RetryCallState) -> None:
-    error = _error_of(state)
-    if isinstance(error, ApiError) and _request_of(state).sleep(state.upcoming_sleep, error):
-        raise error
-
-
-# All requests share this object. A `Retrying` is a reference cycle, so one for each request would keep the request's
-# data in memory until the next garbage collection.
-_RETRYING = Retrying(
-    retry=_should_retry,
-    wait=lambda state: retry_delay(state.attempt_number, _error_of(state), random.uniform),
-    stop=_is_exhausted,
-    before_sleep=_pause,
-    sleep=lambda _seconds: None,  # `_pause` sleeps, because this hook does not get the request.
-    reraise=True,
-)
+    return _retry(attempt, lambda error: is_retryable(error, write=write), policy)
 
 
 def retry_on_conflict(
@@ -156,13 +123,38 @@ def retry_on_conflict(
     def sleep(seconds: float) -> None:
         clock.sleep(seconds)
 
-    retrying = Retrying(
-        retry=retry_if_exception(
-            lambda error: isinstance(error, Conflict) and error.kind == "resource-version"
-        ),
-        wait=lambda _state: CONFLICT_DELAY + draw(0.0, CONFLICT_JITTER * CONFLICT_DELAY),
-        stop=stop_after_attempt(CONFLICT_ATTEMPTS),
-        sleep=sleep,
-        reraise=True,
-    )
-    return retrying(fn)
+    def policy() -> Retrying:
+        return Retrying(
+            wait=lambda _state: CONFLICT_DELAY + draw(0.0, CONFLICT_JITTER * CONFLICT_DELAY),
+            stop=stop_after_attempt(CONFLICT_ATTEMPTS),
+            sleep=sleep,
+        )
+
+    return _retry(fn, lambda error: isinstance(error, Conflict) and error.kind == "resource-version", policy)
+
+
+def _retry(
+    fn: Callable[[], T], should_retry: Callable[[BaseException], bool], policy: Callable[[], Retrying]
+) -> T:
+    """Call `fn`, and follow the policy once it has failed with an error that `should_retry` accepts.
+
+    The first attempt runs without tenacity, whose bookkeeping is a noticeable part of a request's CPU time. A
+    `Retrying` is also a reference cycle, which keeps the request's data in memory until the next garbage collection.
+    """
+    try:
+        return fn()
+    except ApiError as error:
+        if not should_retry(error):
+            raise
+        first_failure = [error]
+
+    def resume() -> T:
+        if first_failure:
+            raise first_failure.pop()  # The policy must count that attempt, and wait after it.
+        return fn()
+
+    return policy().copy(retry=retry_if_exception(should_retry), reraise=True)(resume)
+
+
+def _error_of(state: RetryCallState) -> BaseException | None:
+    return state.outcome.exception() if state.outcome else None
