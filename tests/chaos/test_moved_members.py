@@ -7,7 +7,16 @@ from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, ObjectRef
 from tests.chaos.cluster_api import NODE_TIMEOUT
-from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, SHAPES, Fleet, Shape
+from tests.chaos.fleet import (
+    CONFIRM_SECONDS,
+    JOB_SECONDS,
+    NODE_SECONDS,
+    PLAIN_VMS,
+    SHAPES,
+    WITH_DATA,
+    Fleet,
+    Shape,
+)
 from tests.chaos.invariants import conditions_of
 from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, REFRESH_SECONDS, migrate, servers
 from tests.chaos.test_overlapping_faults import restore_management_cluster
@@ -308,6 +317,39 @@ def test_destroy_names_a_second_missed_member_before_it_offers_the_override(flee
     report = " ".join(captf.run("why", *POOL_REF).text.split())
     assert second.name in report
     assert OVERRIDE_FOR_MOVED_VM in report
+
+
+@pytest.mark.parametrize("problem", ["Node is down", "refresh fails"])
+def test_override_for_a_moved_member_names_a_second_one_that_never_counts_as_moved(
+    module_env: CheckedEnvironment, problem: str, tmp_path
+) -> None:
+    fleet = Fleet(module_env, WITH_DATA, size=0, members=2)
+    env, second = fleet.env, fleet.members[1]
+    captf = CommandLine(env, env.server.kubeconfig(tmp_path / "config"))
+    lose_node_of_moved_member(fleet)
+    env.cloud.migrated.update(servers(fleet, second))
+    if problem == "Node is down":
+        actions.cut_off_node(env, second, True)
+        fleet.run(NODE_SECONDS + 5)
+    else:
+        env.cloud.failing_lookups.add(POOL_REF)
+    actions.delete(env, POOL_REF)
+    fleet.run(2 * JOB_SECONDS)
+    report = " ".join(captf.run("why", *POOL_REF).text.split())
+    assert OVERRIDE_FOR_MOVED_VM in report
+    assert second.name in report
+
+
+def test_override_names_more_moved_members_than_addresses(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=5)
+    *moved, other = fleet.members
+    for ref in moved:
+        module_env.cloud.migrated.update(servers(fleet, ref))
+    migrate(fleet, moved[0])
+    actions.delete(module_env, POOL_REF)
+    fleet.run(BACKOFF_SECONDS)
+    message = module_env.condition(*POOL_REF, "ApplyJobSucceeded")["message"]
+    assert [ref for ref in (*moved, other) if ref.name in message] == moved
 
 
 def test_why_does_not_blame_a_move_if_the_destroy_has_a_wrong_key(fleet: Fleet, tmp_path) -> None:

@@ -239,7 +239,16 @@ class Verification:
             return None
         # The override that ends this stop covers the whole pool, so the ten minutes of other members must end first.
         undecided = (refreshed.missed_members or set()).intersection(self.ready).difference(self.moved)
-        return _while_ready([*refreshed.missing], sorted(undecided)) or Stop(sorted(moved), _MOVED)
+        if stop := _while_ready([*refreshed.missing], sorted(undecided)):
+            return stop
+        # A member never counts as moved if its Node is down, or if no Job can refresh.
+        members = refreshed.members_with_missing_resources((*self.ready, *self.exempt, *self.moved))
+        stop = Stop(sorted(moved), _MOVED)
+        if len(members) < 2:
+            return stop
+        return stop._replace(
+            effect=f"{stop.effect}. Check the VM of each affected member: {join_limited(members, 100)}"
+        )
 
     def _stop_for_machine_in_use(self, refreshed: RefreshResult) -> Stop | None:
         """Stop if a machine's apply would create a missing VM or disk again, although the first one may be in use."""
