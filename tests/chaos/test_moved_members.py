@@ -302,25 +302,8 @@ def test_edit_offers_no_plan_that_creates_or_drops_a_moved_member(fleet: Fleet, 
     )
 
 
-def test_destroy_names_a_second_missed_member_before_it_offers_the_override(fleet: Fleet, tmp_path) -> None:
-    env, second = fleet.env, fleet.members[1]
-    captf = CommandLine(env, env.server.kubeconfig(tmp_path / "config"))
-    lose_node_of_moved_member(fleet)
-    env.cloud.migrated.update(servers(fleet, second))
-    actions.delete(env, POOL_REF)
-    fleet.run(2 * JOB_SECONDS)
-    report = " ".join(captf.run("why", *POOL_REF).text.split())
-    assert f"the Node of {second.name} is Ready" in report
-    assert OVERRIDE_FOR_MOVED_VM not in report
-
-    fleet.run(OUTLIVE_SECONDS + BACKOFF_SECONDS)
-    report = " ".join(captf.run("why", *POOL_REF).text.split())
-    assert second.name in report
-    assert OVERRIDE_FOR_MOVED_VM in report
-
-
-@pytest.mark.parametrize("problem", ["Node is down", "refresh fails"])
-def test_override_for_a_moved_member_names_a_second_one_that_never_counts_as_moved(
+@pytest.mark.parametrize("problem", ["none", "Node is down", "refresh fails"])
+def test_override_for_a_moved_member_names_a_second_one_that_is_missed(
     module_env: CheckedEnvironment, problem: str, tmp_path
 ) -> None:
     fleet = Fleet(module_env, WITH_DATA, size=0, members=2)
@@ -331,7 +314,7 @@ def test_override_for_a_moved_member_names_a_second_one_that_never_counts_as_mov
     if problem == "Node is down":
         actions.cut_off_node(env, second, True)
         fleet.run(NODE_SECONDS + 5)
-    else:
+    if problem == "refresh fails":
         env.cloud.failing_lookups.add(POOL_REF)
     actions.delete(env, POOL_REF)
     fleet.run(2 * JOB_SECONDS)

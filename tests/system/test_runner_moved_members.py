@@ -56,11 +56,11 @@ def test_job_stops_for_a_moved_member_whose_node_is_down(pool: AppliedModule, op
     assert ran.error["tail"].startswith(f"cannot find {A} although its Node stayed Ready for ten minutes")
 
 
-@pytest.mark.parametrize("op", ["refresh", "destroy"])
-def test_stop_names_a_ready_member_that_has_not_counted_as_moved_yet(pool: AppliedModule, op: str) -> None:
+@pytest.mark.parametrize("op", ["refresh", "apply", "destroy"])
+def test_stop_for_a_moved_member_names_another_missed_one(pool: AppliedModule, op: str) -> None:
     pool.cloud.delete("prod.east/b")
     ran = pool.blocked(op, moved=["a"], ready=["b"])
-    assert "although the Node of b is Ready" in ran.error["tail"]
+    assert ran.error["tail"].endswith("Check the VM of each affected member: a, b")
 
 
 def test_apply_of_an_edit_offers_no_plan_that_drops_a_moved_member(pool: AppliedModule) -> None:
@@ -77,6 +77,13 @@ def test_destroy_stops_if_its_failed_refresh_has_not_reached_a_moved_member(pool
     ran = pool.verify("destroy", moved=["a"], noted=noted)
     assert "prod.east/a-disk" in pool.cloud.servers()
     assert "has probably moved to another host" in ran.error["tail"]
+
+
+def test_destroy_names_each_moved_member_that_its_refresh_has_not_reached(pool: AppliedModule) -> None:
+    (pool.module / "lookup.tf").write_text(RETIRED_IMAGE)
+    (pool.module / "server_override.tf").write_text(BEHIND_LOOKUP)
+    ran = pool.blocked("destroy", moved=["a", "b"])
+    assert ran.error["tail"].endswith("Check the VM of each affected member: a, b")
 
 
 def test_destroy_with_other_settings_warns_about_the_account_instead(pool: AppliedModule) -> None:

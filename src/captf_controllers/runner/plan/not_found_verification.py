@@ -235,20 +235,16 @@ class Verification:
         """
         moved = {one for one in instances if refreshed.missing[one].stage == Stage.MOVED}
         moved |= refreshed.of_nodes(refreshed.missing, self.moved)
-        if not moved:
-            return None
-        # The override that ends this stop covers the whole pool, so the ten minutes of other members must end first.
-        undecided = (refreshed.missed_members or set()).intersection(self.ready).difference(self.moved)
-        if stop := _while_ready([*refreshed.missing], sorted(undecided)):
-            return stop
-        # A member never counts as moved if its Node is down, or if no Job can refresh.
-        members = refreshed.members_with_missing_resources((*self.ready, *self.exempt, *self.moved))
-        stop = Stop(sorted(moved), _MOVED)
+        return self._with_affected_members(Stop(sorted(moved), _MOVED), refreshed) if moved else None
+
+    def _with_affected_members(self, stop: Stop, refreshed: RefreshResult) -> Stop:
+        """Name all members that miss a resource, because the override for a moved one covers the whole pool."""
+        known = (*self.ready, *self.exempt, *self.moved)
+        members = refreshed.members_of([*stop.addresses, *refreshed.missing], known)
         if len(members) < 2:
             return stop
-        return stop._replace(
-            effect=f"{stop.effect}. Check the VM of each affected member: {join_limited(members, 100)}"
-        )
+        names = join_limited(members, 100)
+        return stop._replace(effect=f"{stop.effect}. Check the VM of each affected member: {names}")
 
     def _stop_for_machine_in_use(self, refreshed: RefreshResult) -> Stop | None:
         """Stop if a machine's apply would create a missing VM or disk again, although the first one may be in use."""
@@ -334,7 +330,7 @@ class Verification:
             return stop
         # The state of a pool does not list a moved instance as missing, because each check stops for it.
         if unread := planned.of_nodes(planned.unread_instances, self.moved):
-            return Stop(sorted(unread), _MOVED_AND_UNREAD)
+            return self._with_affected_members(Stop(sorted(unread), _MOVED_AND_UNREAD), planned)
         if stop := _while_ready(instances, self.ready) or self._stop_for_returned_member(planned):
             return stop
         if not self._may_skip_refresh(planned):
