@@ -353,3 +353,20 @@ def test_check_ends_the_wait_for_another_resource_of_a_returned_node() -> None:
     history.wait_ten_minutes(vm)
 
     assert [history.run(op).succeeded for op in ("apply", "refresh", "apply")] == [False, True, True]
+
+
+@pytest.mark.parametrize("vm_type", VM_TYPES)
+def test_destroy_keeps_the_disk_of_a_returned_node_whose_vm_a_check_still_misses(vm_type: str) -> None:
+    history = History(random.Random(0), Module("pool", vm_type))
+    vm, disk, _, _ = history.platform.resources.values()
+    history.stop_and_hide(vm)
+    history.wait_ten_minutes(vm)
+    assert history.run("refresh").succeeded
+    history.start_vm(vm)
+    history.wait_ten_minutes(vm)
+    assert history.run("refresh").succeeded
+
+    for _ in range(DESTROYS):
+        assert not history.run("destroy").acted_on
+    history.show_all(vm)
+    assert {vm.id, disk.id} <= {one.id for one in history.run("destroy").acted_on}

@@ -14,12 +14,13 @@ from tests.chaos.fleet import (
     PLAIN_VMS,
     SHAPES,
     WITH_DATA,
+    WITH_NETWORK,
     Fleet,
     Shape,
 )
 from tests.chaos.invariants import conditions_of
 from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, REFRESH_SECONDS, migrate, servers
-from tests.chaos.test_overlapping_faults import restore_management_cluster
+from tests.chaos.test_overlapping_faults import power_off, power_on, restore_management_cluster
 from tests.chaos.test_rule_pairs import destroy_retained
 from tests.chaos.test_workflows import (
     BACKOFF_SECONDS,
@@ -198,6 +199,32 @@ def test_deleted_vm_is_replaced_although_its_node_was_ready_at_the_first_miss(fl
     fleet.run(5)
     assert marks(fleet, ref) == {keys.INSTANCE_MISSED}
     fleet.wait_for("the member is replaced", lambda: ref not in fleet.members, 300 + OUTAGE_SECONDS)
+
+
+def test_miss_with_an_untested_key_starts_the_ten_minutes(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, WITH_NETWORK, size=0, members=1)
+    (ref,) = fleet.members
+    module_env.cloud.migrated.update(servers(fleet, ref))
+    rotate_key(fleet, ref)
+    check(fleet, ref)
+    assert (
+        "may select another cloud account" in module_env.condition(*POOL_REF, "DriftJobSucceeded")["message"]
+    )
+    assert marks(fleet, ref) == {keys.INSTANCE_MISSED}
+
+
+def test_destroy_waits_for_a_member_that_has_moved_while_it_was_off(fleet: Fleet) -> None:
+    env, ref = fleet.env, fleet.members[0]
+    resources = env.cloud.tracked(ref)
+    power_off(fleet, ref)
+    env.cloud.migrated.update(servers(fleet, ref))
+    check(fleet, ref)
+    power_on(fleet, ref)
+    fleet.run(NODE_SECONDS + 5)
+    check(fleet, ref)
+    actions.delete(env, POOL_REF)
+    fleet.run(3 * BACKOFF_SECONDS)
+    assert env.cloud.tracked(ref) == resources
 
 
 def test_short_miss_leaves_no_record(fleet: Fleet) -> None:

@@ -308,7 +308,11 @@ class Verification:
             # Without refreshed outputs, only a later check can show whether these resources are instances.
             stop = _while_ready(refreshed.newly_missing, self.ready)
             return stop or self._stop_for_returned_member(refreshed)
-        return _while_ready([*refreshed.missing], refreshed.without_instance(self.ready))
+        names = set(refreshed.without_instance(self.ready))
+        if self.noted is not None and refreshed.missed_members:
+            # The outputs do not show a member that a check has dropped while its Node was down.
+            names |= refreshed.missed_members.intersection(self.ready)
+        return _while_ready([*refreshed.missing], sorted(names))
 
     def _stop_for_returned_member(self, refreshed: RefreshResult) -> Stop | None:
         """Stop if the Node of a pool's member has become Ready after a check missed its instance."""
@@ -451,12 +455,14 @@ class Verification:
         instances = refreshed.missing_instances if refreshed.missing else set()
         if first := sorted(missed, key=lambda address: address not in instances)[:MAX_MISSING]:
             report["losses"] = {resource_id(address): address in instances for address in first}
-        if self._stop_for_another_account(refreshed):
+        is_in_doubt = self._stop_for_another_account(refreshed) is not None
+        if is_in_doubt:
             report["confirmed"] = False
-        else:
+        elif missed and not refreshed.renamed:
+            report["confirmed"] = True
+        # With a key of another account, a Job finds nothing, and all members would count as moved.
+        if refreshed.found or not is_in_doubt:
             report |= self._report_of_members(refreshed)
-            if missed and not refreshed.renamed:
-                report["confirmed"] = True
         return report | {
             "providers": provider_list(refreshed.providers),
             "witnessed": provider_list(refreshed.witnessed),
