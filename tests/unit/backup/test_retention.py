@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
-from hypothesis import given, settings
+from hypothesis import example, given, settings
 from hypothesis import strategies as st
 
 from captf_controllers.backup import retention
@@ -29,15 +29,23 @@ class Timer:
         for _ in range(times):
             self.now += after
             file = Path(str(len(self.history)))
+            replaced = self.last_files_of_returning_clusters(uids)
             self.history.append((file, self.now, uids))
             self.files[file] = Header(
                 taken_at=format_time(self.now), live={namespace: dict.fromkeys(uids, "prod")}
             )
             expired = self.files.keys() - retention.kept_files(self.files)
-            assert len(expired) <= 4, "A run displaces at most one file for each rule."
+            assert len(expired - replaced) <= 4, (
+                "A run displaces at most one file for each rule, and the last file of each returning Cluster."
+            )
             for one in expired:
                 del self.files[one]
         return file
+
+    def last_files_of_returning_clusters(self, uids: set[str]) -> set[Path]:
+        """Return the last file of each of these Clusters that an earlier backup has, but the newest one lacks."""
+        last = {uid: file for file, _, live in self.history for uid in live & uids}
+        return {file for file in last.values() if file != self.history[-1][0]}
 
     def needed(self) -> set[Path]:
         """Apply the documented rules to the whole history."""
@@ -60,6 +68,14 @@ phases = st.tuples(
 
 @settings(max_examples=25)
 @given(st.lists(phases, min_size=3, max_size=8))
+@example(
+    # Five ended Clusters are live again in one backup, which replaces the last file of each.
+    [
+        *[(timedelta(), timedelta(), {uid}, 1) for uid in "abcde"],
+        (timedelta(), timedelta(), set(), 70),
+        (timedelta(), timedelta(), set("abcde"), 1),
+    ]
+)
 def test_folder_has_exactly_the_needed_files(
     history: list[tuple[timedelta, timedelta, set[str], int]],
 ) -> None:
