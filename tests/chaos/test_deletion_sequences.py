@@ -13,14 +13,15 @@ from typing import Any, get_args
 import pytest
 from tests.chaos import actions, deletion_events, starting_points
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, ObjectRef
+from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.cloud_environment import kind_of
 from tests.chaos.deletion_rules import facts
+from tests.chaos.deletion_rules.cleanup import RUNNER
 from tests.chaos.profile import chaos_profile
 from tests.support.environment import TEAM
 
 from captf_controllers.api.storage_keys import STATE_BACKUP_SERIAL
-from captf_runtime.objects import annotations_of
+from captf_runtime.objects import SERVICE_ACCOUNT, annotations_of
 
 #: An action, and the choices for each of its remaining arguments.
 Event = tuple[Callable[..., None], *tuple[list[Any], ...]]
@@ -201,3 +202,15 @@ def test_backups_are_pruned_only_until_the_cache_shows_the_deletion(
     env.checked_reconcile(CLUSTER_REF)
     backups = filter(facts.is_backup, env.secrets_of(CLUSTER_REF))
     assert sorted(int(annotations_of(one)[STATE_BACKUP_SERIAL]) for one in backups) == kept
+
+
+def test_sweep_is_delayed_while_the_cache_shows_a_deleted_cluster(env: CheckedEnvironment) -> None:
+    starting_points.all_deleting(env)
+    finish_deletion(env, POOL_REF)
+    env.cache.lag({CLUSTER_REF.kind: 3600})
+    actions.remove_finalizers(env, CLUSTER_REF)
+    finish_deletion(env, MACHINE_REF)
+    assert not any(map(env.object_of, ALL_REFS))
+    assert env.peek(SERVICE_ACCOUNT, RUNNER)
+    deletion_events.sweep(env, MACHINE_REF)
+    assert env.peek(SERVICE_ACCOUNT, RUNNER) is None

@@ -9,6 +9,7 @@ from tests.chaos.cloud_environment import CloudEnvironment
 from tests.chaos.deletion_rules import facts
 from tests.chaos.deletion_rules.retain import RETAINING_EVENTS
 from tests.chaos.invariants import Reconcile
+from tests.support.environment import TEAM
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.finalizers import STATE_PROTECTION
@@ -28,6 +29,7 @@ from captf_runtime.objects import (
     labels_of,
     name_of,
     owner_references,
+    uid_of,
 )
 
 SWEPT_KINDS = SERVICE_ACCOUNT, ROLE_BINDING, LEASE
@@ -142,19 +144,26 @@ def check_sources_are_never_deleted(env: CloudEnvironment, reconcile: Reconcile)
 
 
 def check_release_sweeps_the_namespace(env: CloudEnvironment, reconcile: Reconcile) -> None:
-    """The removal of a finalizer is followed by a sweep."""
+    """The removal of a finalizer is followed by a sweep.
+
+    The reconcile may skip the sweep while its cache shows another object. When the cache shows the last deletion, the
+    `emptied-namespace` controller sweeps the namespace. The simulation does not run that controller.
+    """
     if reconcile.released and reconcile.terminal_events and not reconcile.disturbed:
-        check_sweep(env, reconcile.stored)
+        cached = {uid_of(obj) for kind in WORKLOAD_KINDS for obj in env.cache.list(kind, TEAM)}
+        check_sweep(env, reconcile.stored, may_be_delayed=bool(cached - {uid_of(reconcile.released)}))
 
 
-def check_sweep(env: CloudEnvironment, before: Mapping[Kind, list[Object]]) -> None:
+def check_sweep(
+    env: CloudEnvironment, before: Mapping[Kind, list[Object]], *, may_be_delayed: bool = False
+) -> None:
     """A namespace without objects loses what is managed. Otherwise only unused ServiceAccounts lose their binding.
 
     Templates do not count as objects.
     """
     if not any(env.stored(kind) for kind in WORKLOAD_KINDS):
         left = [name_of(one) for kind in SWEPT_KINDS for one in env.stored(kind) if _is_managed(one)]
-        assert not left, f"the sweep of an empty namespace has left {left}"
+        assert may_be_delayed or not left, f"the sweep of an empty namespace has left {left}"
     else:
         expected = _subjects(before[ROLE_BINDING]) & {RUNNER}
         subjects = _subjects(env.stored(ROLE_BINDING))
