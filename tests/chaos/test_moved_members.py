@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import POOL_REF, ObjectRef
+from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
 from tests.chaos.cluster_api import NODE_TIMEOUT
 from tests.chaos.fleet import (
     CONFIRM_SECONDS,
@@ -211,6 +211,29 @@ def test_miss_with_an_untested_key_starts_the_ten_minutes(module_env: CheckedEnv
         "may select another cloud account" in module_env.condition(*POOL_REF, "DriftJobSucceeded")["message"]
     )
     assert marks(fleet, ref) == {keys.INSTANCE_MISSED}
+
+
+@pytest.mark.parametrize(
+    ("part", "account"),
+    [("role", actions.HOME_ACCOUNT), ("record", actions.OTHER_ACCOUNT)],
+    ids=["region", "account"],
+)
+def test_wrong_key_that_finds_a_global_resource_marks_no_member_as_moved(
+    module_env: CheckedEnvironment, part: str, account: str
+) -> None:
+    module = WITH_NETWORK.machine._replace(parts=(part,))
+    fleet = Fleet(
+        module_env, WITH_NETWORK._replace(name=f"pool with a {part}", machine=module), size=0, members=2
+    )
+    ref = fleet.members[0]
+    actions.replace_key(module_env, CLUSTER_REF, account, region="south")
+    check(fleet, ref)
+    fleet.run(OUTLIVE_SECONDS)
+    assert not marks(fleet, ref)
+
+    actions.delete_by_hand(module_env, ref, "server")
+    fleet.rotate_key()
+    fleet.wait_for("the member is replaced", lambda: ref not in fleet.members, 2 * OUTAGE_SECONDS)
 
 
 def test_destroy_waits_for_a_member_that_has_moved_while_it_was_off(fleet: Fleet) -> None:

@@ -460,8 +460,7 @@ class Verification:
             report["confirmed"] = False
         elif missed and not refreshed.renamed:
             report["confirmed"] = True
-        # With a key of another account, a Job finds nothing, and all members would count as moved.
-        if refreshed.found or not is_in_doubt:
+        if not is_in_doubt or self._has_found_resource_of_member(refreshed):
             report |= self._report_of_members(refreshed)
         return report | {
             "providers": provider_list(refreshed.providers),
@@ -471,6 +470,16 @@ class Verification:
             "missing": len(set(missed).intersection(refreshed.newly_missing)),
             "blocked": blocked,
         }
+
+    def _has_found_resource_of_member(self, refreshed: RefreshResult) -> bool:
+        """Return whether a provider that misses a resource has found one that belongs to a pool's member.
+
+        In another account or region, all members would count as moved. A Job can still find a shared role there, or
+        the resources of another provider, such as DNS records.
+        """
+        providers = {refreshed.types[address].provider for address in refreshed.newly_missing}
+        found = [address for address, type_ in refreshed.found.items() if type_.provider in providers]
+        return bool(refreshed.members_of(found, (*self.ready, *self.exempt, *self.moved)))
 
     def _report_of_members(self, refreshed: RefreshResult) -> dict[str, list[str]]:
         if (members := refreshed.missed_members) is None:
