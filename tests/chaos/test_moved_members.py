@@ -250,6 +250,31 @@ def test_destroy_waits_for_a_member_that_has_moved_while_it_was_off(fleet: Fleet
     assert env.cloud.tracked(ref) == resources
 
 
+@pytest.mark.parametrize("was_off", [True, False])
+def test_destroy_that_cannot_refresh_starts_the_ten_minutes(fleet: Fleet, was_off: bool) -> None:
+    env = fleet.env
+    ref, other = fleet.members
+    resources = env.cloud.tracked(ref)
+    env.cloud.migrated.update(servers(fleet, ref))
+    if was_off:
+        power_off(fleet, ref)
+        check(fleet, ref)
+        power_on(fleet, ref)
+        fleet.run(NODE_SECONDS + 5)
+    env.cloud.failing_lookups.add(POOL_REF)
+    actions.delete(env, POOL_REF)
+    fleet.run(OUTLIVE_SECONDS + 2 * JOB_SECONDS)
+    actions.cut_off_node(env, ref, True)
+    fleet.run(3 * BACKOFF_SECONDS)
+    assert annotations_of(env.peek(MACHINE, ref.name))[keys.INSTANCE_MISSED] == "moved"
+    assert not marks(fleet, other)
+    assert env.cloud.tracked(ref) == resources
+
+    env.cloud.migrated.clear()
+    env.cloud.failing_lookups.clear()
+    fleet.wait_until_destroyed(POOL_REF, within=3 * BACKOFF_SECONDS)
+
+
 def test_short_miss_leaves_no_record(fleet: Fleet) -> None:
     ref = fleet.members[0]
     fleet.env.cloud.migrated.update(servers(fleet, ref))

@@ -8,11 +8,11 @@ misses a resource of the member stops. `ledger.missing` has the same rule for a 
 
 from __future__ import annotations
 
-from collections.abc import Collection
 from datetime import datetime
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.capi.node_health import node_became_ready, owner_condition
+from captf_controllers.jobs.verification_report import VerificationReport
 from captf_controllers.jobs.views import time_of
 from captf_controllers.ledger.missing import OUTLIVED_AFTER
 from captf_controllers.observe.exemptions import MOVED, has_moved
@@ -20,17 +20,14 @@ from captf_controllers.runner.plan.missing import ALL_RESOURCES, MAX_MISSING, re
 from captf_runtime.objects import Object, annotations_of, format_time, uid_of
 
 
-def is_member_missed(member: str, reported: Collection[str] | None) -> bool | None:
-    """Return whether a Job has missed the member's instance, or None if its result does not show that.
-
-    Args:
-        reported: the Job's `VerificationReport.missed_members`.
-    """
-    if reported is None:
+def is_member_missed(member: str, report: VerificationReport | None) -> bool | None:
+    """Return whether a Job has missed the member's instance, or None if its result does not show that."""
+    if report is None or (reported := report.missed_members) is None:
         return None
     if resource_id(member) in reported or ALL_RESOURCES in reported:
         return True
-    return None if len(reported) >= MAX_MISSING else False  # A full list may be truncated.
+    # A failed refresh may not have reached the member, and a full list may be truncated.
+    return None if report.providers is None or len(reported) >= MAX_MISSING else False
 
 
 def allows_missing(member: Object) -> bool:

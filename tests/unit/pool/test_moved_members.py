@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from captf_controllers.api.annotations import INSTANCE_MISSED, PAUSED
+from captf_controllers.jobs.verification_report import VerificationReport
 from captf_controllers.pool.moved_members import is_member_missed, miss_record
 from captf_controllers.runner.plan.missing import ALL_RESOURCES, MAX_MISSING, resource_id
 from captf_runtime.objects import format_time
@@ -71,4 +72,9 @@ def test_move_in_the_ledger_lasts_until_the_instance_is_found(is_missed, expecte
     ],
 )
 def test_result_shows_whether_a_member_was_missed(reported, expected) -> None:
-    assert is_member_missed("member", reported) is expected
+    assert is_member_missed("member", VerificationReport(providers=(), missed_members=reported)) is expected
+
+
+def test_failed_refresh_does_not_show_that_an_unlisted_member_was_found() -> None:
+    report = VerificationReport(missed_members=(resource_id("missed"),))
+    assert (is_member_missed("missed", report), is_member_missed("other", report)) == (True, None)

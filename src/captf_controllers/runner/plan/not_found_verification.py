@@ -444,6 +444,12 @@ class Verification:
             missed = [*sorted(unseen), *self._renamed_in_failed_refresh(refreshed)][:MAX_MISSING]
             if self.ready and missed:
                 report["losses"] = {resource_id(address): address in instances for address in missed}
+            members = {
+                *refreshed.members_missed_before(self.ready),
+                *refreshed.members_of(unseen, self.ready),
+            }
+            if members:
+                report |= self._report_of_members(members)
             return report | {"unproven": provider_list(unaccepted), "blocked": True}
         missed = [address for address, one in refreshed.missing.items() if one.counts_as_miss]
         report["resources"] = missed
@@ -461,7 +467,7 @@ class Verification:
         elif missed and not refreshed.renamed:
             report["confirmed"] = True
         if not is_in_doubt or self._has_found_resource_of_member(refreshed):
-            report |= self._report_of_members(refreshed)
+            report |= self._report_of_members(refreshed.missed_members)
         return report | {
             "providers": provider_list(refreshed.providers),
             "witnessed": provider_list(refreshed.witnessed),
@@ -481,8 +487,8 @@ class Verification:
         found = [address for address, type_ in refreshed.found.items() if type_.provider in providers]
         return bool(refreshed.members_of(found, (*self.ready, *self.exempt, *self.moved)))
 
-    def _report_of_members(self, refreshed: RefreshResult) -> dict[str, list[str]]:
-        if (members := refreshed.missed_members) is None:
+    def _report_of_members(self, members: set[str] | None) -> dict[str, list[str]]:
+        if members is None:
             return {}
         ready = members.intersection(self.ready)
         if len(ready) > MAX_MISSING:
