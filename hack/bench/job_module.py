@@ -13,7 +13,7 @@ from typing import NamedTuple
 import click
 
 from captf_controllers.contract.rendering import MAIN_FILE, TFVARS_FILE, render
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from hack.bench.process_tree import Usage, measure_descendants
 from hack.sidecar_api import BACKEND_FLAGS, serve_state_file
 

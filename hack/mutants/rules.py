@@ -41,7 +41,11 @@ RULES = {
         ),
     ),
     "verification": Rule(
-        ("runner/plan/not_found_verification.py",),
+        (
+            "runner/plan/not_found_verification.py",
+            "runner/plan/verification_request.py",
+            "runner/plan/verification_result.py",
+        ),
         (
             "unit/runner/test_restored_names.py",
             "unit/runner/test_returned_members.py",

@@ -16,7 +16,7 @@ from hack.mock_aws import mock_aws
 from tests.system.module_image import EXAMPLES, ModuleImage
 
 from captf_controllers.runner.plan.ended_vms import Keep
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE, PodCredentials
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE, PodCredentials
 
 REGION = "eu-west-1"
 

@@ -11,7 +11,7 @@ from hack.mock_aws import mock_aws
 from tests.system.module_image import ModuleImage
 
 from captf_controllers.localenv.environment import find_runtime
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE, PodCredentials
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE, PodCredentials
 
 SHARING = "sharing one provider process"
 IRELAND = """

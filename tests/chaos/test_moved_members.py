@@ -275,6 +275,48 @@ def test_destroy_that_cannot_refresh_starts_the_ten_minutes(fleet: Fleet, was_of
     fleet.wait_until_destroyed(POOL_REF, within=3 * BACKOFF_SECONDS)
 
 
+def test_destroy_that_cannot_refresh_ends_the_ten_minutes_of_a_member_that_it_reads(fleet: Fleet) -> None:
+    env = fleet.env
+    returned, moved = fleet.members
+    env.cloud.migrated.update(env.cloud.tracked(POOL_REF, "server"))
+    env.cloud.failing_lookups.add(POOL_REF)
+    actions.delete(env, POOL_REF)
+    fleet.run(3 * JOB_SECONDS)
+    assert marks(fleet, returned) == {keys.INSTANCE_MISSED}
+
+    env.cloud.migrated.difference_update(servers(fleet, returned))
+    fleet.run(OUTLIVE_SECONDS + BACKOFF_SECONDS)
+    assert not marks(fleet, returned)
+    assert annotations_of(env.peek(MACHINE, moved.name))[keys.INSTANCE_MISSED] == "moved"
+
+
+def test_destroy_that_cannot_refresh_proceeds_if_it_reads_a_vm_that_a_check_has_missed(fleet: Fleet) -> None:
+    env, ref = fleet.env, fleet.members[0]
+    power_off(fleet, ref)
+    env.cloud.migrated.update(servers(fleet, ref))
+    check(fleet, ref)
+    env.cloud.failing_lookups.add(POOL_REF)
+    env.cloud.migrated.clear()
+    power_on(fleet, ref)
+    fleet.run(NODE_SECONDS + 5)
+    actions.delete(env, POOL_REF)
+    fleet.wait_until_destroyed(POOL_REF, within=BACKOFF_SECONDS)
+    assert not env.cloud.left_running
+
+
+@pytest.mark.parametrize("can_refresh", [True, False])
+def test_destroy_does_not_wait_for_the_node_of_a_member_that_it_finds(
+    fleet: Fleet, can_refresh: bool
+) -> None:
+    env = fleet.env
+    actions.delete_by_hand(env, fleet.members[0], "server")
+    if not can_refresh:
+        env.cloud.failing_lookups.add(POOL_REF)
+    actions.delete(env, POOL_REF)
+    fleet.wait_until_destroyed(POOL_REF, within=3 * BACKOFF_SECONDS)
+    assert not env.cloud.left_running
+
+
 def test_short_miss_leaves_no_record(fleet: Fleet) -> None:
     ref = fleet.members[0]
     fleet.env.cloud.migrated.update(servers(fleet, ref))

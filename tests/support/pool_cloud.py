@@ -21,15 +21,15 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.capi.node_health import is_node_ready
-from captf_controllers.runner.plan.not_found_verification import (
-    REQUEST_FILE,
-    PodCredentials,
-    Step,
-    Stop,
-    parse_verification,
-)
+from captf_controllers.runner.plan.not_found_verification import Step, Stop
 from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.summary import NO_CHANGES
+from captf_controllers.runner.plan.verification_request import (
+    REQUEST_FILE,
+    PodCredentials,
+    parse_verification,
+)
+from captf_controllers.runner.plan.verification_result import verification_result
 from captf_runtime.objects import SECRET, Object, annotations_of, is_deleting, name_of
 
 #: "rejected" leaves no resource, "tainted" leaves one, and "plan" stops the run before any change and names no address.
@@ -142,7 +142,7 @@ class CloudPool(MemberPool):
         observation = RefreshResult.of(self._state, self._document(visible, outputs), check.history)
         if operation != "apply":
             observation = observation.with_outputs(NO_CHANGES)
-        self._verification = check.report(observation) | {"providers": [PROVIDER]}
+        self._verification = verification_result(check, observation) | {"providers": [PROVIDER]}
         self._check_time = check.check_time
         step = check.next_step(observation, is_check=operation != "apply")
         if step == Step.REMOVE_RENAMED:

@@ -13,7 +13,7 @@ from tests.system.test_runner_reused_ids import RETIRED_IMAGE
 
 from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.plan.missing import resource_id
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_runtime.testing.programs import require
 
 VM = "module.role.vsphere_virtual_machine.node"

@@ -18,8 +18,8 @@ from captf_controllers.contract import rendering
 from captf_controllers.contract.inputs import MEMBERS_INPUT
 from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.plan.missing import resource_id
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
 from captf_controllers.runner.plan.summary import MISSING_OUTPUT
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_runtime.testing.programs import require
 
 A, B, C, D = "pool-bbbbb", "pool-ccccc", "pool-ddddd", "pool-fffff"

@@ -16,8 +16,8 @@ from tests.system.places import write_mirror
 from captf_controllers.api.workspace import PublishedOutputs
 from captf_controllers.contract.outputs import OutputFacts, map_outputs
 from captf_controllers.contract.published import root_outputs
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
 from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_controllers.state.parsing import classify
 from captf_runtime.testing.programs import require
 

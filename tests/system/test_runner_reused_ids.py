@@ -11,7 +11,7 @@ from tests.system.test_runner_provider_faults import VmImage, address
 
 from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.plan.missing import ALL_RESOURCES, resource_id
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_runtime.testing.programs import require
 
 WEB = address("web")

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from tests.system.module_image import ModuleImage
 
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE, PodCredentials
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE, PodCredentials
 from captf_runtime.testing.programs import require
 
 ONE_READING = ["init", "plan", "show-json"]

@@ -12,7 +12,7 @@ from tests.system.test_runner_provider_faults import VmImage
 from tests.system.test_runner_reused_ids import extend_request, plan_key, verifying_image
 
 from captf_controllers.runner.plan.missing import ALL_RESOURCES
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 
 VM = "module.role.proxmox_vm_qemu.this"
 MODULE = """

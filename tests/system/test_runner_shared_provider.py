@@ -23,7 +23,7 @@ from tests.system.places import write_mirror
 from captf_controllers.localenv.environment import find_runtime, write_runtime
 from captf_controllers.runner.flags import LOG_LEVEL_VARIABLE
 from captf_controllers.runner.operations.shared_provider import MIN_PROVIDER_BYTES
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_runtime.testing.programs import require
 from captf_runtime.testing.waiting import eventually
 

@@ -13,7 +13,7 @@ from tests.system.module_image import ModuleImage
 from tests.system.places import write_mirror
 
 from captf_controllers.localenv.environment import write_runtime
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_controllers.state.edits import StateDocument
 from captf_runtime.testing.programs import require
 

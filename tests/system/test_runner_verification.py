@@ -13,7 +13,7 @@ from tests.system.module_image import ModuleImage
 from tests.system.places import SERVERS, Places, write_mirror
 
 from captf_controllers.localenv.environment import find_runtime
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_controllers.runner.redaction import credentials_directory
 from captf_runtime.testing.programs import require
 

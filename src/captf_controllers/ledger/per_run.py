@@ -13,7 +13,7 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.storage import without_none
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.runner.origin import JOB_UID_FILE, SECRET_NAME_FILE
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_runtime.client.deletes import delete_as_read
 from captf_runtime.client.errors import AlreadyExists, Conflict, NotFound
 from captf_runtime.client.verbs import Verbs

@@ -8,6 +8,7 @@ misses a resource of the member stops. `ledger.missing` has the same rule for a 
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from datetime import datetime
 
 from captf_controllers.api import annotations as keys
@@ -16,18 +17,23 @@ from captf_controllers.jobs.verification_report import VerificationReport
 from captf_controllers.jobs.views import time_of
 from captf_controllers.ledger.missing import OUTLIVED_AFTER
 from captf_controllers.observe.exemptions import MOVED, has_moved
-from captf_controllers.runner.plan.missing import ALL_RESOURCES, MAX_MISSING, resource_id
+from captf_controllers.runner.plan.missing import ALL_RESOURCES, resource_id
 from captf_runtime.objects import Object, annotations_of, format_time, uid_of
 
 
-def is_member_missed(member: str, report: VerificationReport | None) -> bool | None:
-    """Return whether a Job has missed the member's instance, or None if its result does not show that."""
-    if report is None or (reported := report.missed_members) is None:
-        return None
-    if resource_id(member) in reported or ALL_RESOURCES in reported:
-        return True
-    # A failed refresh may not have reached the member, and a full list may be truncated.
-    return None if report.providers is None or len(reported) >= MAX_MISSING else False
+def is_member_missed(member: str, reports: Iterable[VerificationReport]) -> bool | None:
+    """Return whether a Job has missed the member's instance, or None if no result shows that.
+
+    Args:
+        reports: the results of some Jobs, newest first. The first one that has looked for the instance decides.
+    """
+    for report in reports:
+        entries = {resource_id(member), ALL_RESOURCES}
+        if not entries.isdisjoint(report.missed_members):
+            return True
+        if entries.isdisjoint(report.unknown_members):
+            return False
+    return None
 
 
 def allows_missing(member: Object) -> bool:

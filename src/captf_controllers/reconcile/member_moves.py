@@ -11,7 +11,6 @@ from functools import partial
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE_POOL, TERRAFORM_MACHINE_POOL_MACHINE
-from captf_controllers.jobs.verification_report import VerificationReport
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.data_disks import MembersWithDisks
 from captf_controllers.observe.evidence import Evidence, retained_by
@@ -30,12 +29,12 @@ def record_member_moves(scope: Scope) -> None:
         return
     machines = machines_of(scope.env.cache, scope)
     moved_before = scope.ledger.moved_members
-    report = _report_of_misses(scope)
+    reports = [job.verification for job in scope.jobs.finished if job.verification]
     records: dict[str, str] = {}
     for name in machines.keys() | moved_before:
         record_for = partial(
             miss_record,
-            is_missed=is_member_missed(name, report),
+            is_missed=is_member_missed(name, reports),
             observed_since=scope.observed_since,
             now=scope.now,
             has_moved_before=name in moved_before,
@@ -68,12 +67,6 @@ def _awaits_adoption(evidence: Evidence) -> bool:
     """Return whether the ledger is in Secrets that an earlier object has retained. Only an adoption changes those."""
     durable = evidence.ledger.durable
     return durable is not None and bool(retained_by([durable.secret]))
-
-
-def _report_of_misses(evidence: Evidence) -> VerificationReport | None:
-    """Return the newest report about missed members among the Jobs that have just finished."""
-    reports = (job.verification for job in evidence.jobs.finished)
-    return next((one for one in reports if one and one.missed_members is not None), None)
 
 
 def _is_loss_confirmed(scope: Scope, member: str) -> bool:

@@ -27,6 +27,7 @@ from captf_controllers.runner.operations.commands import LIST_BYTES, Run
 from captf_controllers.runner.operations.destroy import destroy, drop_rejected_variables
 from captf_controllers.runner.operations.restore import restore
 from captf_controllers.runner.operations.shared_provider import check_with_shared_provider
+from captf_controllers.runner.plan.verification_result import verification_result
 from captf_controllers.runner.redaction import MountedSecrets, Redactor, add_environment, add_inputs
 from captf_controllers.runner.report.attachments import save_debug_log, save_report
 from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result
@@ -95,7 +96,7 @@ def _operate(run: Run) -> None:
     _reject_restored_job(run)
     _announce(run)
     _use_credential_keys(run)
-    run.result.verification = run.verification.report()
+    run.result.verification = verification_result(run.verification)
     try:
         run.backend.configure()
         if check_with_shared_provider(run, refresh if run.settings.op == "refresh" else check_drift):

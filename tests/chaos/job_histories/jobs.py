@@ -11,6 +11,7 @@ from tests.chaos.job_histories.platform import Platform, Resource, attributes_in
 from captf_controllers.runner.plan.not_found_verification import Step, Stop, Verification
 from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.summary import NO_CHANGES
+from captf_controllers.runner.plan.verification_result import verification_result
 from captf_runtime.objects import Object
 
 Operation = Literal["refresh", "apply", "destroy"]
@@ -119,7 +120,7 @@ class Job:
 
     def _verify(self, refreshed: RefreshResult) -> Step:
         """Imitate `Run.verify`, and the callers that list a first miss in the state."""
-        self.report = self.verification.report(refreshed)
+        self.report = verification_result(self.verification, refreshed)
         step = self.verification.next_step(refreshed, is_check=self.op == "refresh")
         if isinstance(step, Stop):
             if step.is_first_miss:

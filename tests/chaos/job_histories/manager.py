@@ -21,12 +21,9 @@ from captf_controllers.ledger import stored_inputs
 from captf_controllers.ledger.missing import MissingRecord
 from captf_controllers.observe.exemptions import is_protected
 from captf_controllers.runner.plan.missing import History, MissingResource, Stage, encode_history, resource_id
-from captf_controllers.runner.plan.not_found_verification import (
-    PodCredentials,
-    Verification,
-    parse_verification,
-)
+from captf_controllers.runner.plan.not_found_verification import Verification
 from captf_controllers.runner.plan.summary import MISSING_OUTPUT
+from captf_controllers.runner.plan.verification_request import PodCredentials, parse_verification
 from captf_controllers.verification.protocol import VerificationRequest
 from captf_runtime.objects import Object
 

@@ -18,7 +18,7 @@ from captf_controllers.controllers.setup import Caches, emptied_namespace_contro
 from captf_controllers.manager.options import ManagerOptions
 from captf_controllers.manager.wiring import build_manager
 from captf_controllers.rbac.sweep import sweep_all
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, Object, finalizers_of, labels_of, name_of
 from captf_runtime.testing.running_manager import RunningManager
 from captf_runtime.testing.waiting import eventually

@@ -13,7 +13,7 @@ from tests.support.environment import OUTPUTS, TEAM
 
 from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_MACHINE
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_runtime.objects import name_of
 
 APPLY = "ApplyJobSucceeded"

@@ -10,7 +10,7 @@ from tests.support.environment import TEAM, Harness, secret
 from captf_controllers.api.workspace import JobVolume, LocalReference
 from captf_controllers.identity.pod_credentials import read_pod_credentials
 from captf_controllers.ledger.access import JobEnvironment
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE, read_verification
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE, read_verification
 from captf_runtime.objects import CONFIG_MAP, SECRET
 
 

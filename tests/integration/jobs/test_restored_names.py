@@ -14,7 +14,7 @@ from captf_controllers.api import ledger_keys, names
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.ledger.marks import AFTER_RESTORE
 from captf_controllers.runner.plan.missing import ALL_RESOURCES, resource_id
-from captf_controllers.runner.plan.not_found_verification import REQUEST_FILE
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_runtime.objects import Object, format_time, name_of
 
 EVERYTHING = {"restored": [ALL_RESOURCES]}

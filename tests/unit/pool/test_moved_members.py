@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from datetime import UTC, datetime, timedelta
 
+import msgspec
 import pytest
 
 from captf_controllers.api.annotations import INSTANCE_MISSED, PAUSED
 from captf_controllers.jobs.verification_report import VerificationReport
 from captf_controllers.pool.moved_members import is_member_missed, miss_record
-from captf_controllers.runner.plan.missing import ALL_RESOURCES, MAX_MISSING, resource_id
+from captf_controllers.runner.plan.missing import ALL_RESOURCES, resource_id
 from captf_runtime.objects import format_time
 
 
@@ -61,20 +62,30 @@ def test_move_in_the_ledger_lasts_until_the_instance_is_found(is_missed, expecte
 
 
 @pytest.mark.parametrize(
-    ("reported", "expected"),
+    ("missed", "unknown", "expected"),
     [
-        (None, None),
-        ([], False),
-        ([resource_id("other")], False),
-        ([resource_id("member")], True),
-        ([resource_id(str(number)) for number in range(MAX_MISSING)], None),
-        ([ALL_RESOURCES], True),
+        ([], [], False),
+        ([resource_id("other")], [resource_id("third")], False),
+        ([resource_id("member")], [], True),
+        ([resource_id("member")], [ALL_RESOURCES], True),
+        ([ALL_RESOURCES], [ALL_RESOURCES], True),
+        ([], [resource_id("member")], None),
+        ([resource_id("other")], [ALL_RESOURCES], None),
     ],
 )
-def test_result_shows_whether_a_member_was_missed(reported, expected) -> None:
-    assert is_member_missed("member", VerificationReport(providers=(), missed_members=reported)) is expected
+def test_result_shows_whether_a_member_was_missed(missed, unknown, expected) -> None:
+    report = VerificationReport(missed_members=missed, unknown_members=unknown)
+    assert is_member_missed("member", [report]) is expected
 
 
-def test_failed_refresh_does_not_show_that_an_unlisted_member_was_found() -> None:
-    report = VerificationReport(missed_members=(resource_id("missed"),))
-    assert (is_member_missed("missed", report), is_member_missed("other", report)) == (True, None)
+def test_result_of_an_earlier_runner_does_not_show_that_an_unlisted_member_was_found() -> None:
+    report = msgspec.convert({"missedMembers": [resource_id("missed")]}, VerificationReport)
+    assert (is_member_missed("missed", [report]), is_member_missed("other", [report])) == (True, None)
+
+
+def test_newest_result_that_has_looked_for_a_member_decides() -> None:
+    newer = VerificationReport(unknown_members=(resource_id("unread"),))
+    older = VerificationReport(missed_members=(resource_id("unread"), resource_id("found")))
+    assert is_member_missed("unread", [newer, older]) is True
+    assert is_member_missed("found", [newer, older]) is False
+    assert is_member_missed("found", []) is None

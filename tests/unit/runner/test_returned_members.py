@@ -6,8 +6,14 @@ from typing import Any
 
 import pytest
 
-from captf_controllers.runner.plan.not_found_verification import Stop, Verification
+from captf_controllers.runner.plan.missing import resource_id
+from captf_controllers.runner.plan.not_found_verification import Step, Stop, Verification
 from captf_controllers.runner.plan.refresh_result import RefreshResult
+from captf_controllers.runner.plan.verification_result import verification_result
+
+
+def address(resource: str) -> str:
+    return '{}.x["{}"]'.format(*resource.split("/"))
 
 
 def state(resources: set[str], listed: str, missed: str) -> dict[str, Any]:
@@ -21,7 +27,7 @@ def state(resources: set[str], listed: str, missed: str) -> dict[str, Any]:
         ],
         "outputs": {
             "instances": {"value": [{"member": name} for name in listed]},
-            "captf_missing": {"value": {"addresses": ['{}.x["{}"]'.format(*missed.split("/"))]}},
+            "captf_missing": {"value": {"addresses": [address(missed)]}},
         },
     }
 
@@ -49,3 +55,50 @@ def test_job_stops_only_for_the_instance_of_a_ready_node(
     else:
         planned = verification.without_refresh(RefreshResult.of(before, before))
     assert isinstance(verification.next_step(planned), Stop) == stops
+
+
+def failed_refresh(
+    verification: Verification, stored: set[str], found: set[str], read: set[str]
+) -> RefreshResult:
+    """Return the plan of a destroy whose refresh has read some of the `found` resources. No check has missed any."""
+    before, after = (state(resources, "ab", "box/unrelated") for resources in (stored, found))
+    planned = verification.without_refresh(RefreshResult.of(before, before), set(map(address, read)))
+    return verification.with_reused_ids(planned, RefreshResult.of(before, after))
+
+
+@pytest.mark.parametrize(
+    ("missed", "ready", "waits_for"),
+    [
+        pytest.param("libvirt_domain/a", "ab", "a", id="its own Node is Ready"),
+        pytest.param("libvirt_domain/a", "b", "", id="only another Node is Ready"),
+        pytest.param("libvirt_domain/0", "b", "b", id="the address names no member"),
+    ],
+)
+def test_failed_refresh_waits_for_each_node_that_may_run_on_a_missed_vm(
+    missed: str, ready: str, waits_for: str
+) -> None:
+    verification, found = Verification("key", ready=tuple(ready)), {"libvirt_domain/b"}
+    step = verification.next_step(failed_refresh(verification, {missed, *found}, found, found))
+    if waits_for:
+        assert f"the Node of {waits_for} is Ready" in step.message
+    else:
+        assert step == Step.PROCEED
+
+
+@pytest.mark.parametrize(
+    ("instance", "read", "changed", "unknown"),
+    [
+        pytest.param("libvirt_domain", {"libvirt_domain/a"}, (), "b", id="its VM"),
+        pytest.param("libvirt_domain", {"disk/a"}, (), "ab", id="only its disk"),
+        pytest.param("box", {"box/a"}, (), "ab", id="one of two unknown types"),
+        pytest.param("box", {"box/a", "disk/a"}, (), "b", id="both unknown types"),
+        pytest.param("libvirt_domain", {"libvirt_domain/a"}, ("credentials",), "ab", id="untested key"),
+    ],
+)
+def test_failed_refresh_reports_a_member_as_found_only_if_it_has_read_its_instance(
+    instance: str, read: set[str], changed: tuple[str, ...], unknown: str
+) -> None:
+    verification = Verification("key", ready=("a", "b"), changed=changed)
+    stored = {f"{type_}/{member}" for type_ in (instance, "disk") for member in "ab"}
+    result = verification_result(verification, failed_refresh(verification, stored, stored, read))
+    assert (result["missedMembers"], result["unknownMembers"]) == ([], [*map(resource_id, unknown)])

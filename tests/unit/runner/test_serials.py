@@ -11,6 +11,7 @@ from captf_controllers.runner.plan.missing import ALL_RESOURCES, resource_id
 from captf_controllers.runner.plan.not_found_verification import Step, Stop
 from captf_controllers.runner.plan.provider_table import serials_of
 from captf_controllers.runner.plan.refresh_result import RefreshResult
+from captf_controllers.runner.plan.verification_result import verification_result
 
 UUID = "6f1c2a9e-0b7d-4c3e-9a51-00c0ffee0001"
 MAC = "bc:24:11:00:00:01"
@@ -115,7 +116,7 @@ def test_allow_missing_spares_a_vm_in_doubt() -> None:
 @pytest.mark.parametrize("ready", [[], ["m"]])
 def test_vm_in_doubt_is_not_reported_as_missing(ready: list[str]) -> None:
     verification = pod("old", credentials=VERIFIED, ready=ready)
-    report = verification.report(RefreshResult.of(vm("own", [MAC]), vm("other", [OTHER_MAC])))
+    report = verification_result(verification, RefreshResult.of(vm("own", [MAC]), vm("other", [OTHER_MAC])))
     assert (report["blocked"], report["resources"], report["missing"]) == (True, [], 0)
     assert "losses" not in report
 
@@ -124,7 +125,7 @@ def test_doubt_does_not_end_the_record_of_a_moved_vm() -> None:
     history = losses("missed", "renamable", "outlived", "contradicted")
     verification = pod("old", credentials=VERIFIED, losses=history)
     refreshed = RefreshResult.of(vm("own", [MAC]), vm("other", [OTHER_MAC]), verification.history)
-    assert verification.report(refreshed)["losses"] == {resource_id(VM): True}
+    assert verification_result(verification, refreshed)["losses"] == {resource_id(VM): True}
 
 
 @pytest.mark.parametrize(

@@ -11,16 +11,16 @@ from tests.support.fake_runtime import FakeImage
 
 from captf_controllers.authoring.checking.provider_table import PROVIDERS
 from captf_controllers.runner.plan.missing import resource_id
-from captf_controllers.runner.plan.not_found_verification import (
-    REQUEST_FILE,
-    PodCredentials,
-    Step,
-    Verification,
-    parse_verification,
-)
+from captf_controllers.runner.plan.not_found_verification import Step, Verification
 from captf_controllers.runner.plan.provider_table import KNOWN_VM_TYPES, is_vm
 from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH, Plan, PlanError
+from captf_controllers.runner.plan.verification_request import (
+    REQUEST_FILE,
+    PodCredentials,
+    parse_verification,
+)
+from captf_controllers.runner.plan.verification_result import verification_result
 
 
 def pod(key: str, *, variable: str = "", **request: Any) -> Verification:
@@ -104,7 +104,7 @@ def test_witness_finds_every_type_apart_from_known_losses(
     found: str, missed_before: str, witnessed: bool, found_any: bool
 ) -> None:
     refreshed = RefreshResult.of(state("vm.a disk.a", missed_before), state(found))
-    report = pod("new", credentials=VERIFIED).report(refreshed)
+    report = verification_result(pod("new", credentials=VERIFIED), refreshed)
     assert report["witnessed"] == ["example/cloud"] * witnessed
     assert report["found"] == ["example/cloud"] * found_any
     assert report["unproven"] == ["example/cloud"] * (not witnessed)
@@ -147,7 +147,7 @@ def test_types_outputs_and_dependencies_show_which_loss_may_be_the_instance(
     before["resources"][-1]["instances"][0]["dependencies"] = ["disk.a"]
     outputs = {"health": {"value": {"state": health}}, "provider_id": {"value": "id"}}
     refreshed = replace(RefreshResult.of(before, state(found)), outputs=outputs)
-    assert pod("old").report(refreshed)["losses"] == {
+    assert verification_result(pod("old"), refreshed)["losses"] == {
         resource_id(one): one in instances for one in lost.split()
     }
 
@@ -169,7 +169,7 @@ def test_no_loss_is_the_instance_if_the_provider_id_names_a_found_resource(
     before = state(f"{lost} {found}", id="42") | {"outputs": outputs}
     before["resources"][0]["instances"] = [{"attributes": {"id": "other"}}]
     refreshed = replace(RefreshResult.of(before, state(found, id="42")), outputs=outputs)
-    assert pod("old").report(refreshed)["losses"] == {resource_id(lost): may_be_instance}
+    assert verification_result(pod("old"), refreshed)["losses"] == {resource_id(lost): may_be_instance}
 
 
 @pytest.mark.parametrize(
@@ -193,7 +193,7 @@ def test_resource_that_depends_on_the_instance_is_not_taken_for_it(
     before["resources"][1]["instances"] = [{"dependencies": [vm]}]
     outputs = {"health": {"value": {"state": "running"}}, "provider_id": {"value": "captf://m"}}
     refreshed = replace(RefreshResult.of(before, state(found)), outputs=outputs)
-    assert pod("old").report(refreshed)["losses"] == {resource_id(missing): vm_is_missing}
+    assert verification_result(pod("old"), refreshed)["losses"] == {resource_id(missing): vm_is_missing}
 
 
 @pytest.mark.parametrize(
@@ -223,7 +223,9 @@ def test_record_that_looks_like_a_vm_is_not_taken_for_the_instance(
     # Nothing distinguishes this record from a VM that depends on nothing, or that has the provider ID.
     is_named = provider_id == "inventory://7"
     is_ambiguous = record.endswith("_vm.a") and (dependent == "vm" or is_named)
-    assert pod("old").report(refreshed)["losses"] == {resource_id(missing): vm_is_missing or is_ambiguous}
+    assert verification_result(pod("old"), refreshed)["losses"] == {
+        resource_id(missing): vm_is_missing or is_ambiguous
+    }
     is_lost = vm_is_missing or (is_ambiguous and is_named)
     assert refreshed.without_instance(["m"]) == ["m"] * is_lost
 
@@ -236,7 +238,9 @@ def test_vm_beside_a_known_type_is_protected_unless_the_provider_id_names_the_ot
     before = state("libvirt_domain.b xenorchestra_vm.a") | {"outputs": outputs}
     before["resources"][0]["instances"] = [{"attributes": {"id": "7"}}]
     refreshed = replace(RefreshResult.of(before, state("libvirt_domain.b")), outputs=outputs)
-    assert pod("old").report(refreshed)["losses"] == {resource_id("xenorchestra_vm.a"): is_protected}
+    assert verification_result(pod("old"), refreshed)["losses"] == {
+        resource_id("xenorchestra_vm.a"): is_protected
+    }
     assert refreshed.without_instance(["m"]) == []
 
 
@@ -246,7 +250,7 @@ def test_vm_with_the_provider_id_is_the_instance_beside_a_vm_of_a_known_type(nee
     before = state("xenorchestra_vm.a aws_instance.gateway") | {"outputs": outputs}
     before["resources"][0]["instances"] = [{"attributes": {"id": "7"}, "dependencies": needs}]
     refreshed = replace(RefreshResult.of(before, state("aws_instance.gateway")), outputs=outputs)
-    assert pod("old").report(refreshed)["losses"] == {resource_id("xenorchestra_vm.a"): True}
+    assert verification_result(pod("old"), refreshed)["losses"] == {resource_id("xenorchestra_vm.a"): True}
     assert refreshed.without_instance(["m"]) == ["m"]
 
 
@@ -262,7 +266,7 @@ def test_entry_of_a_load_balancer_or_zone_is_not_taken_for_an_instance_of_an_unk
     outputs = {"health": {"value": {"state": "running"}}, "provider_id": {"value": "captf://m"}}
     refreshed = replace(RefreshResult.of(state(f"box.a {entry}"), state("box.a")), outputs=outputs)
     verification = pod("old", credentials=VERIFIED, ready=["m"])
-    assert verification.report(refreshed)["losses"] == {resource_id(entry): False}
+    assert verification_result(verification, refreshed)["losses"] == {resource_id(entry): False}
     assert verification.next_step(refreshed) == Step.PROCEED
 
 
@@ -270,7 +274,7 @@ def test_found_resource_that_shares_the_id_of_a_missing_instance_is_not_taken_fo
     outputs = {"health": {"value": {"state": "running"}}, "provider_id": {"value": "cloud://42"}}
     before = state("cloud_instance.a cloud_backup_policy.a", id="42") | {"outputs": outputs}
     refreshed = replace(RefreshResult.of(before, state("cloud_backup_policy.a", id="42")), outputs=outputs)
-    assert pod("old").report(refreshed)["losses"] == {resource_id("cloud_instance.a"): True}
+    assert verification_result(pod("old"), refreshed)["losses"] == {resource_id("cloud_instance.a"): True}
     assert refreshed.without_instance(["m"]) == ["m"]
 
 

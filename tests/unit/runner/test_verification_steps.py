@@ -12,18 +12,15 @@ from tests.unit.runner.test_verification import VERIFIED, pod, state
 from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.plan.ended_vms import Keep
 from captf_controllers.runner.plan.missing import ALL_RESOURCES, History, MissingResource, Stage, resource_id
-from captf_controllers.runner.plan.not_found_verification import (
+from captf_controllers.runner.plan.not_found_verification import Step, Stop, Verification
+from captf_controllers.runner.plan.refresh_result import NO_REFRESH, RefreshResult, State
+from captf_controllers.runner.plan.verification_request import REQUEST_FILE, PodCredentials, read_verification
+from captf_controllers.runner.plan.verification_result import (
     MAX_PROVIDER_LENGTH,
-    REQUEST_FILE,
-    PodCredentials,
-    Step,
-    Stop,
-    Verification,
     installed_providers,
     provider_list,
-    read_verification,
+    verification_result,
 )
-from captf_controllers.runner.plan.refresh_result import NO_REFRESH, RefreshResult, State
 from captf_controllers.runner.redaction import credentials_directory
 
 CLOUD = "example/cloud"
@@ -210,7 +207,7 @@ def test_destroy_without_a_refresh_stops_for_a_reused_id_while_the_node_is_ready
     )
 
     assert_step(READY.next_step(planned), f"cannot find {address} with its name")
-    assert READY.report(planned)["losses"] == {resource_id(address): address == "vm.a"}
+    assert verification_result(READY, planned)["losses"] == {resource_id(address): address == "vm.a"}
 
 
 def test_destroy_without_a_refresh_spares_the_reused_id_of_a_ready_members_disk() -> None:
@@ -268,12 +265,12 @@ def test_destroy_keeps_missing_resources_while_the_node_is_ready(
 )
 def test_destroy_without_a_refresh_is_no_witness(verification: Verification, details: dict[str, Any]) -> None:
     planned = plan_without_refresh(verification, STORED, STORED, {})
-    assert verification.report(planned) == {"credentials": "key", "matches": (), **details}
+    assert verification_result(verification, planned) == {"credentials": "key", "matches": (), **details}
 
 
 def test_report_before_a_plan_has_only_the_credentials() -> None:
-    assert USUAL.report() == {"credentials": "key", "matches": ()}
-    assert Verification().report() == {}
+    assert verification_result(USUAL) == {"credentials": "key", "matches": ()}
+    assert verification_result(Verification()) == {}
 
 
 def test_provider_with_a_long_name_is_not_reported() -> None:
@@ -335,7 +332,7 @@ def test_unread_resource_needs_a_note(
     planned = plan_without_refresh(verification, STORED, STORED, {}).with_unread(reached)
     assert_step(verification.next_step(planned), expected)
     has_unread = expected == Step.PROCEED and "disk.a" not in reached
-    assert verification.report(planned).get("unread", False) == has_unread
+    assert verification_result(verification, planned).get("unread", False) == has_unread
 
 
 @pytest.mark.parametrize(
@@ -349,7 +346,7 @@ def test_unread_resource_needs_a_note(
 def test_failed_refresh_reports_the_missed_vm_of_a_ready_node(
     verification: Verification, seen: State, losses: dict[str, bool] | None
 ) -> None:
-    report = verification.report(plan_without_refresh(verification, STORED, seen, {}))
+    report = verification_result(verification, plan_without_refresh(verification, STORED, seen, {}))
     assert (report["blocked"], report.get("losses")) == (True, losses)
 
 
@@ -370,7 +367,9 @@ def test_destroy_without_a_refresh_reports_the_missing_resources_that_are_not_th
     found: str, missing: str, *, is_cleared: bool
 ) -> None:
     planned = plan_without_refresh(USUAL, state(f"{found} {missing}", missing), state(found), {})
-    assert USUAL.report(planned).get("losses") == ({resource_id(missing): False} if is_cleared else None)
+    assert verification_result(USUAL, planned).get("losses") == (
+        {resource_id(missing): False} if is_cleared else None
+    )
 
 
 @pytest.mark.parametrize(

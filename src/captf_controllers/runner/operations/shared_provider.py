@@ -33,6 +33,7 @@ from captf_controllers.runner.operations.checks import is_command_error
 from captf_controllers.runner.operations.commands import Run
 from captf_controllers.runner.plan.provider_table import WITHOUT_PROGRAMS
 from captf_controllers.runner.plan.refresh_result import State
+from captf_controllers.runner.plan.verification_result import verification_result
 from captf_controllers.runner.report.document import Failure
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.terraform.layout import is_plain_runtime
@@ -95,7 +96,7 @@ def check_with_shared_provider(run: Run, check: Callable[[Run], bool]) -> bool:
             first.close()
     run.log.info("starting the check again without a shared provider process", reason=reason)
     run.result.steps.clear()
-    run.result.verification = run.verification.report()
+    run.result.verification = verification_result(run.verification)
     return False
 
 

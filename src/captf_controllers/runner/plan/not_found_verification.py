@@ -1,51 +1,28 @@
 """Decides whether the resources that a Job does not find count as deleted.
 
 In a wrong account or region, an apply would create them again, and a destroy would succeed without effect.
-
-The manager names the settings that have changed since a Job last found the resources. The runner compares the
-credentials, because they can change between the creation of the Job and the start of its pod.
+`verification_request` reads the facts for the decision, and `verification_result` reports what the Job has seen.
 """
 
 from __future__ import annotations
 
-import hmac
-import json
-import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import Enum, auto
-from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
-from captf_controllers.json_paths import at, json_object, list_at, text_at
-from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.plan.ended_vms import Keep
-from captf_controllers.runner.plan.missing import (
-    ALL_RESOURCES,
-    INSTANCE,
-    MAX_MISSING,
-    History,
-    Stage,
-    decode_history,
-    resource_id,
-)
-from captf_controllers.runner.plan.provider_table import WITHOUT_ACCOUNT
+from captf_controllers.runner.plan.missing import INSTANCE, History, Stage, resource_id
 from captf_controllers.runner.plan.refresh_result import RefreshResult
-from captf_controllers.runner.redaction import credentials_directory
 from captf_controllers.text import join_limited
 
-#: The file of the per-run Secret with the manager's instructions.
-REQUEST_FILE = "verify.json"
-#: The name of the `PodCredentials` in a list of changed settings.
+#: The name of the pod's credentials in a list of changed settings.
 CREDENTIALS = "credentials"
 #: The settings that name the sources of the credentials.
 SOURCES = frozenset({"identityRef", "jobs"})
 #: The only entry in that list if the manager has no record of the earlier settings.
 UNKNOWN = "unknown"
 
-MAX_PROVIDERS = 8
-MAX_PROVIDER_LENGTH = 64
-_LOCKED_PROVIDER = re.compile(r'^provider "[^"/]*/([^"]+)"', re.MULTILINE)
 #: The part of a Job's message that shows that it has stopped for a moved instance.
 PROBABLY_MOVED = "the instance has probably moved to another host"
 _MOVED = (
@@ -77,28 +54,6 @@ _RENAMED = (
     "with its name. Its ID returned with another name and may belong to another resource. CAPTF retries, and "
     "accepts the new name if the Node stays Ready for ten minutes"
 )
-
-
-class PodCredentials(NamedTuple):
-    """The data with which a pod reaches the cloud.
-
-    Attributes:
-        files: the credentials Secret. A pod also gets each key in `environ`, and the kubelet reads the two at different
-            times, so both are compared.
-        variables: the names in `environ` that `jobs.env` reads from Secrets and ConfigMaps.
-        volumes: the files of `jobs.volumes`, by `<volume>/<key>`.
-    """
-
-    files: Mapping[str, bytes]
-    environ: Mapping[str, str]
-    variables: Collection[str]
-    volumes: Mapping[str, bytes]
-
-    def fingerprint(self, salt: str) -> str:
-        parts = [[name, self.files[name].hex(), self.environ.get(name)] for name in sorted(self.files)]
-        parts += ([name, self.environ.get(name)] for name in sorted(self.variables))
-        parts += ([name, self.volumes[name].hex()] for name in sorted(self.volumes))
-        return hmac.new(salt.encode(), json.dumps(parts).encode(), "sha256").hexdigest()[:24]
 
 
 class Step(Enum):
@@ -175,6 +130,11 @@ class Verification:
         """Whether the Job must save a plan with a refresh, and verify it, before it writes anything."""
         return bool(self.credentials) and not self.allow_missing
 
+    @property
+    def named_members(self) -> tuple[str, ...]:
+        """The members of a pool that the manager has named. The stored outputs may no longer list them."""
+        return *self.ready, *self.exempt, *self.moved
+
     def next_step(self, refreshed: RefreshResult, *, is_check: bool = False) -> Step | Stop:
         """Decide what the Job does with its saved plan."""
         stop = self._stop_without_refresh(refreshed) if refreshed.was_skipped else self._stop(refreshed)
@@ -204,7 +164,7 @@ class Verification:
             return step._replace(
                 effect=f"{step.effect}, and no plan can be approved while {renamed} has another name"
             )
-        if not refreshed.newly_missing or self._stop_for_another_account(refreshed):
+        if not refreshed.newly_missing or self.stop_for_another_account(refreshed):
             return None
         concerns_node = refreshed.of_nodes(step.addresses, (*self.ready, *self.exempt))
         return step if concerns_node else step._replace(detail=_NEEDS_CHECK)
@@ -213,7 +173,7 @@ class Verification:
         """Return the first reason why the resources that a refresh did not find may still exist, if there is one."""
         if not refreshed.missing:
             return None  # A Job that verifies nothing, such as a first apply, has no state to examine.
-        if stop := self._stop_for_another_account(refreshed):
+        if stop := self.stop_for_another_account(refreshed):
             return stop
         if stop := self._stop_for_name_in_doubt(refreshed):
             return stop
@@ -239,8 +199,7 @@ class Verification:
 
     def _with_affected_members(self, stop: Stop, refreshed: RefreshResult) -> Stop:
         """Name all members that miss a resource, because the override for a moved one covers the whole pool."""
-        known = (*self.ready, *self.exempt, *self.moved)
-        members = refreshed.members_of([*stop.addresses, *refreshed.missing], known)
+        members = refreshed.members_of([*stop.addresses, *refreshed.missing], self.named_members)
         if len(members) < 2:
             return stop
         names = join_limited(members, 100)
@@ -262,7 +221,7 @@ class Verification:
         first = [one for one in lost if not lost[one].was_missing or resource_id(one) not in self.noted]
         return Stop(first, _FIRST_MISS) if first else None
 
-    def _stop_for_another_account(self, refreshed: RefreshResult) -> Stop | None:
+    def stop_for_another_account(self, refreshed: RefreshResult) -> Stop | None:
         """Stop if changed settings may have sent the Job to an account or region that never had the resources."""
         doubtful = self._doubtful_providers(refreshed)
         # A resource that was missing before counts as deleted, whatever has changed since the check that missed it.
@@ -306,7 +265,8 @@ class Verification:
         """Stop if a missing resource may be the instance of a Ready Node, because that instance exists."""
         if refreshed.outputs is None:
             # Without refreshed outputs, only a later check can show whether these resources are instances.
-            stop = _while_ready(refreshed.newly_missing, self.ready)
+            missed = refreshed.newly_missing
+            stop = _while_ready(missed, refreshed.possible_owners(missed, self.ready) or self.ready)
             return stop or self._stop_for_returned_member(refreshed)
         names = set(refreshed.without_instance(self.ready))
         if self.noted is not None and refreshed.missed_members:
@@ -326,7 +286,7 @@ class Verification:
         """
         if stop := self._stop_for_name_in_doubt(planned):
             return stop
-        if self.moved and not self._may_skip_refresh(planned):
+        if self.moved and not self.may_skip_refresh(planned):
             # In another account, the override for the moved member would leave all others running.
             return Step.REQUIRE_REFRESH
         instances = [address for address, one in planned.missing.items() if one.stage in INSTANCE]
@@ -337,17 +297,18 @@ class Verification:
             return self._with_affected_members(Stop(sorted(unread), _MOVED_AND_UNREAD), planned)
         if stop := _while_ready(instances, self.ready) or self._stop_for_returned_member(planned):
             return stop
-        if not self._may_skip_refresh(planned):
+        if not self.may_skip_refresh(planned):
             return Step.REQUIRE_REFRESH
-        if renamed := self._renamed_in_failed_refresh(planned):
+        if renamed := self.renamed_in_failed_refresh(planned):
             return Stop(renamed, _RENAMED)
         # Waiting for the Node after the miss of another resource would never end: only this destroy stops the Node.
         in_state = planned.types.keys() - planned.renamed
         unseen = sorted(planned.instances_by_state & in_state.union(planned.newly_missing))
-        stop = _while_ready(unseen, self.ready) or self._stop_for_unconfirmed_miss(planned)
-        return stop or self._stop_for_unread_resource(planned)
+        if stop := _while_ready(unseen, planned.possible_owners(unseen, self.ready)):
+            return stop
+        return self._stop_for_unconfirmed_miss(planned) or self._stop_for_unread_resource(planned)
 
-    def _renamed_in_failed_refresh(self, planned: RefreshResult) -> list[str]:
+    def renamed_in_failed_refresh(self, planned: RefreshResult) -> list[str]:
         """Return the missed resources of Ready Nodes that a failed refresh has read under a name that is not accepted.
 
         A resource in an `INSTANCE` stage is left out, because `without_refresh` marks it as renamed without reading it.
@@ -366,7 +327,8 @@ class Verification:
         unnoted = sorted(one for one in planned.unread if resource_id(one) not in self.noted)
         return Stop(unnoted, _UNREAD) if unnoted else None
 
-    def _may_skip_refresh(self, planned: RefreshResult) -> bool:
+    def may_skip_refresh(self, planned: RefreshResult) -> bool:
+        """Return whether a destroy can trust its values and its access without a complete refresh."""
         if not self.changed:
             return True  # These values found the resources before.
         if self.changed == (CREDENTIALS,) and self.accepted.issuperset(planned.found_providers):
@@ -412,7 +374,7 @@ class Verification:
             if one.stage in INSTANCE or (one.was_missing and address not in running)
         }
         missing = dict(sorted({**planned.missing, **kept, **renamed}.items()))
-        return replace(planned, missing=missing, was_skipped=True)
+        return replace(planned, missing=missing, was_skipped=True, read=frozenset(returned))
 
     def with_reused_ids(self, planned: RefreshResult, partial: RefreshResult) -> RefreshResult:
         """Add the resources that a failed refresh has missed, or has seen under another name, to `without_refresh`.
@@ -426,75 +388,6 @@ class Verification:
         reused |= {one: partial.missing[one] for one in unseen}
         missing = dict(sorted({**planned.missing, **reused}.items()))
         return replace(planned, missing=missing, names_in_doubt=partial.names_in_doubt)
-
-    def report(self, refreshed: RefreshResult | None = None) -> dict[str, Any]:
-        """Return the member `verification` of the Job's result. See `verification.protocol`."""
-        if not self.credentials:
-            return {}
-        report: dict[str, Any] = {"credentials": self.credentials, "matches": self.matches}
-        if refreshed is None:
-            return report
-        blocked = self.next_step(refreshed) not in (Step.PROCEED, Step.REMOVE_RENAMED)
-        if refreshed.was_skipped and blocked:
-            unaccepted = refreshed.found_providers - self.accepted if self.changed else ()
-            # The other missing instances are from earlier Jobs, or have another name.
-            instances = refreshed.instances_by_state
-            unseen = instances.intersection(refreshed.newly_missing) - refreshed.renamed
-            # A report of a renamed resource starts the ten minutes after which its new name is accepted.
-            missed = [*sorted(unseen), *self._renamed_in_failed_refresh(refreshed)][:MAX_MISSING]
-            if self.ready and missed:
-                report["losses"] = {resource_id(address): address in instances for address in missed}
-            members = {
-                *refreshed.members_missed_before(self.ready),
-                *refreshed.members_of(unseen, self.ready),
-            }
-            if members:
-                report |= self._report_of_members(members)
-            return report | {"unproven": provider_list(unaccepted), "blocked": True}
-        missed = [address for address, one in refreshed.missing.items() if one.counts_as_miss]
-        report["resources"] = missed
-        if refreshed.was_skipped:
-            # Once the VM is destroyed, the state no longer shows that these resources are not the instance.
-            if accessories := sorted(refreshed.missing_accessories)[:MAX_MISSING]:
-                report["losses"] = dict.fromkeys(map(resource_id, accessories), False)
-            return report | {"unread": True} if refreshed.unread else report
-        instances = refreshed.missing_instances if refreshed.missing else set()
-        if first := sorted(missed, key=lambda address: address not in instances)[:MAX_MISSING]:
-            report["losses"] = {resource_id(address): address in instances for address in first}
-        is_in_doubt = self._stop_for_another_account(refreshed) is not None
-        if is_in_doubt:
-            report["confirmed"] = False
-        elif missed and not refreshed.renamed:
-            report["confirmed"] = True
-        if not is_in_doubt or self._has_found_resource_of_member(refreshed):
-            report |= self._report_of_members(refreshed.missed_members)
-        return report | {
-            "providers": provider_list(refreshed.providers),
-            "witnessed": provider_list(refreshed.witnessed),
-            "found": provider_list(refreshed.found_providers),
-            "unproven": provider_list(self.unaccepted(refreshed)),
-            "missing": len(set(missed).intersection(refreshed.newly_missing)),
-            "blocked": blocked,
-        }
-
-    def _has_found_resource_of_member(self, refreshed: RefreshResult) -> bool:
-        """Return whether a provider that misses a resource has found one that belongs to a pool's member.
-
-        In another account or region, all members would count as moved. A Job can still find a shared role there, or
-        the resources of another provider, such as DNS records.
-        """
-        providers = {refreshed.types[address].provider for address in refreshed.newly_missing}
-        found = [address for address, type_ in refreshed.found.items() if type_.provider in providers]
-        return bool(refreshed.members_of(found, (*self.ready, *self.exempt, *self.moved)))
-
-    def _report_of_members(self, members: set[str] | None) -> dict[str, list[str]]:
-        if members is None:
-            return {}
-        ready = members.intersection(self.ready)
-        if len(ready) > MAX_MISSING:
-            return {"missedMembers": [ALL_RESOURCES]}
-        first = [*sorted(ready), *sorted(members - ready)][:MAX_MISSING]
-        return {"missedMembers": [*map(resource_id, first)]}
 
 
 def _ask_about_names(names: Mapping[str, tuple[str, str]]) -> Stop:
@@ -514,80 +407,3 @@ def _while_ready(addresses: Sequence[str], ready: Sequence[str]) -> Stop | None:
         "or the Node is no longer Ready"
     )
     return Stop(addresses, detail) if addresses and ready else None
-
-
-def provider_list(providers: Iterable[str]) -> list[str]:
-    """Return as many providers as fit into a Job's result. Access to an omitted provider is never accepted."""
-    return sorted({name for name in providers if len(name) <= MAX_PROVIDER_LENGTH})[:MAX_PROVIDERS]
-
-
-def installed_providers(root: Path) -> set[str]:
-    """Return the providers with an account that `terraform init` has installed for a root module."""
-    path = root / ".terraform.lock.hcl"
-    text = path.read_text("utf-8", "replace") if path.exists() else ""
-    return set(_LOCKED_PROVIDER.findall(text)) - WITHOUT_ACCOUNT
-
-
-def read_verification(root: Path, config: Path, environ: Mapping[str, str]) -> Verification:
-    """Read the manager's instructions from the root module's directory, and compare the pod's credentials.
-
-    Raises:
-        PrepareError: the instructions or the credentials cannot be read.
-    """
-    path = root / REQUEST_FILE
-    if not path.exists():
-        return Verification()
-    try:
-        request = json_object(path.read_bytes())
-        files = _mounted_files(credentials_directory(config), "*")
-        volumes = _mounted_files(config.absolute().parent / "volumes", "*/*")
-    except OSError as error:
-        raise PrepareError(f"{error.filename} cannot be read: {error.strerror}") from None
-    if request is None:
-        raise PrepareError(f"{REQUEST_FILE} is not a JSON object")
-    return parse_verification(request, PodCredentials(files, environ, _texts(request, "variables"), volumes))
-
-
-def parse_verification(request: Mapping[str, Any], credentials: PodCredentials) -> Verification:
-    """Combine the manager's instructions with the pod's credentials. This function is pure."""
-
-    def matches(entry: object, data: PodCredentials = credentials) -> bool:
-        return data.fingerprint(text_at(entry, "salt")) == text_at(entry, "credentials")
-
-    def providers(entries: Iterable[object]) -> frozenset[str]:
-        here = (entry for entry in entries if at(entry, "place") == request.get("place"))
-        return frozenset(name for entry in here for name in _texts(entry, "providers"))
-
-    changed = _texts(request, "changed")
-    # The fingerprints of v0.4.0 cover only the credentials Secret.
-    unchanged = matches(request) or matches(request, credentials._replace(variables=(), volumes={}))
-    matching = {index: entry for index, entry in enumerate(list_at(request, "accepted")) if matches(entry)}
-    accepted = providers(matching.values())
-    return Verification(
-        credentials=credentials.fingerprint(text_at(request, "salt")),
-        changed=changed if unchanged or UNKNOWN in changed else (*changed, CREDENTIALS),
-        allow_missing=request.get("allowMissing") is True,
-        matches=tuple(matching),
-        accepted=accepted,
-        rejected=providers(filter(matches, list_at(request, "rejected"))) - accepted,
-        ready=_texts(request, "ready"),
-        exempt=_texts(request, "exempt"),
-        moved=_texts(request, "moved"),
-        noted=frozenset(_texts(request, "noted")) if "noted" in request else None,
-        must_find_any=request.get("mustFindAny") is True,
-        outputs_current=request.get("outputsCurrent") is True,
-        history=decode_history(request.get("losses")),
-        check_time=text_at(request, "checkTime"),
-        is_fallback=request.get("isFallback") is True,
-        keep=Keep(text_at(request, "keep")),
-    )
-
-
-def _mounted_files(directory: Path, pattern: str) -> dict[str, bytes]:
-    # The kubelet's own entries start with two dots.
-    paths = (path for path in directory.glob(pattern) if not path.name.startswith("..") and path.is_file())
-    return {str(path.relative_to(directory)): path.read_bytes() for path in paths}
-
-
-def _texts(value: object, name: str) -> tuple[str, ...]:
-    return tuple(map(str, list_at(value, name)))
