@@ -102,3 +102,20 @@ def test_failed_refresh_reports_a_member_as_found_only_if_it_has_read_its_instan
     stored = {f"{type_}/{member}" for type_ in (instance, "disk") for member in "ab"}
     result = verification_result(verification, failed_refresh(verification, stored, stored, read))
     assert (result["missedMembers"], result["unknownMembers"]) == ([], [*map(resource_id, unknown)])
+
+
+@pytest.mark.parametrize("is_missed", [True, False], ids=["missed", "not reached"])
+def test_failed_refresh_does_not_take_a_gateway_for_the_instance_of_a_moved_member(is_missed: bool) -> None:
+    verification = Verification("key", ready=("b",), moved=("a",))
+    stored = {f"{type_}/{member}" for type_ in ("box", "libvirt_domain", "disk") for member in "ab"}
+    read = stored - {"box/a"}
+    planned = failed_refresh(verification, stored, read if is_missed else stored, read)
+    result = verification_result(verification, planned)
+    assert resource_id("a") in (*result["missedMembers"], *result["unknownMembers"])
+
+
+def test_failed_refresh_waits_for_a_returned_member_of_which_it_has_read_only_a_gateway() -> None:
+    verification = Verification("key", ready=("a",))
+    before = state({"box/a", "libvirt_domain/a"}, "", "box/a")
+    planned = verification.without_refresh(RefreshResult.of(before, before), {address("libvirt_domain/a")})
+    assert isinstance(verification.next_step(planned), Stop)
