@@ -304,6 +304,22 @@ def test_destroy_that_cannot_refresh_proceeds_if_it_reads_a_vm_that_a_check_has_
     assert not env.cloud.left_running
 
 
+def test_destroy_that_cannot_refresh_spares_the_vm_that_got_the_id_of_a_moved_member(fleet: Fleet) -> None:
+    env, ref = fleet.env, fleet.members[0]
+    resources = env.cloud.tracked(ref)
+    power_off(fleet, ref)
+    env.cloud.migrated.update(servers(fleet, ref))
+    check(fleet, ref)
+    env.cloud.failing_lookups.add(POOL_REF)
+    power_on(fleet, ref)
+    fleet.run(NODE_SECONDS + 5)
+    env.cloud.reused_ids.update(servers(fleet, ref))
+    actions.delete(env, POOL_REF)
+    fleet.run(OUTLIVE_SECONDS + BACKOFF_SECONDS)
+    assert env.object_of(POOL_REF)
+    assert env.cloud.tracked(ref) == resources
+
+
 @pytest.mark.parametrize("can_refresh", [True, False])
 def test_destroy_does_not_wait_for_the_node_of_a_member_that_it_finds(
     fleet: Fleet, can_refresh: bool

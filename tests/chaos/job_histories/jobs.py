@@ -96,7 +96,7 @@ class Job:
         partial = self._refresh()
         read = partial.found.keys() & reached
         planned = RefreshResult.of(self.state, self.state, verification.history)
-        planned = verification.without_refresh(planned, read)
+        planned = verification.without_refresh(planned, read, partial.new_names)
         if verification.next_step(planned) in (Step.PROCEED, Step.REMOVE_RENAMED):
             planned = verification.with_reused_ids(planned, partial)
         planned = planned.with_unread(read.union(partial.missing))

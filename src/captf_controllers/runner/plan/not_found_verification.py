@@ -352,7 +352,9 @@ class Verification:
             return unwitnessed
         return unwitnessed - self.accepted if CREDENTIALS in self.changed else set()
 
-    def without_refresh(self, planned: RefreshResult, returned: Collection[str] = ()) -> RefreshResult:
+    def without_refresh(
+        self, planned: RefreshResult, returned: Collection[str] = (), new_names: Collection[str] = ()
+    ) -> RefreshResult:
         """Return which resources count as missing in a destroy that cannot refresh, according to earlier Jobs.
 
         Without a refresh, Terraform deletes each resource of the state by its ID. The ID of a missing resource may
@@ -361,9 +363,13 @@ class Verification:
 
         A missing resource is still deleted by its ID in two cases:
 
-        - It is in `returned`: this Job's failed refresh has seen it under its old name.
+        - It is in `returned`: this Job's failed refresh has seen it under its old name, or under an accepted one.
         - The Node of its machine or member is Ready, and the resource is not known to be the instance. It still counts
           as missing, so that `kept_by_destroy` covers it. A VM does not, because the destroy stops unless it reads it.
+
+        Args:
+            new_names: the resources that the failed refresh has seen under another name. Such a VM does not show that
+                a pool's member is back, because the member may run elsewhere while someone else has its ID.
         """
         unseen = {one: planned.records[one] for one in planned.found if one not in returned}
         running = planned.of_nodes(unseen.keys() & planned.missing_before, self.ready)
@@ -374,7 +380,8 @@ class Verification:
             if one.stage in INSTANCE or (one.was_missing and address not in running)
         }
         missing = dict(sorted({**planned.missing, **kept, **renamed}.items()))
-        return replace(planned, missing=missing, was_skipped=True, read=frozenset(returned))
+        read = frozenset(returned).difference(new_names)
+        return replace(planned, missing=missing, was_skipped=True, read=read)
 
     def with_reused_ids(self, planned: RefreshResult, partial: RefreshResult) -> RefreshResult:
         """Add the resources that a failed refresh has missed, or has seen under another name, to `without_refresh`.
