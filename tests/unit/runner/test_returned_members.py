@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
+import msgspec
 import pytest
 
-from captf_controllers.runner.plan.missing import resource_id
+from captf_controllers.jobs.verification_report import VerificationReport
+from captf_controllers.pool.moved_members import is_member_missed
+from captf_controllers.runner.plan.missing import MAX_MISSING, resource_id
 from captf_controllers.runner.plan.not_found_verification import Step, Stop, Verification
 from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.verification_result import verification_result
@@ -119,3 +123,49 @@ def test_failed_refresh_waits_for_a_returned_member_of_which_it_has_read_only_a_
     before = state({"box/a", "libvirt_domain/a"}, "", "box/a")
     planned = verification.without_refresh(RefreshResult.of(before, before), {address("libvirt_domain/a")})
     assert isinstance(verification.next_step(planned), Stop)
+
+
+def members(prefix: str, count: int) -> list[str]:
+    return [f"{prefix}{number:02}" for number in range(count)]
+
+
+def vms(names: list[str]) -> set[str]:
+    return {f"libvirt_domain/{name}" for name in names}
+
+
+def missed_by_report(
+    verification: Verification, refreshed: RefreshResult, names: list[str]
+) -> list[bool | None]:
+    """Return what the manager concludes about each member from the Job's result."""
+    report = msgspec.convert(verification_result(verification, refreshed), VerificationReport)
+    return [is_member_missed(name, [report]) for name in names]
+
+
+@pytest.mark.parametrize(
+    ("ready", "down", "last_down", "found"),
+    [
+        pytest.param(1, MAX_MISSING - 1, True, False, id="all fit"),
+        pytest.param(1, MAX_MISSING, None, None, id="too many"),
+        pytest.param(MAX_MISSING, 1, None, None, id="only the Ready Nodes fit"),
+        pytest.param(MAX_MISSING + 1, 1, True, True, id="too many Ready Nodes"),
+    ],
+)
+def test_long_list_of_missed_members_has_each_ready_node_and_reports_no_missed_member_as_found(
+    ready: int, down: int, last_down: bool | None, found: bool | None
+) -> None:
+    running, stopped = members("running", ready), members("down", down)
+    verification = Verification("c0ffee", ready=("a", *running))
+    before, after = (state(vms(names), "a", "box/unrelated") for names in (["a", *running, *stopped], ["a"]))
+    refreshed = replace(RefreshResult.of(before, after), outputs=after["outputs"])
+    assert all(missed_by_report(verification, refreshed, running))
+    assert missed_by_report(verification, refreshed, [stopped[-1], "a"]) == [last_down, found]
+
+
+@pytest.mark.parametrize(("count", "found"), [(MAX_MISSING, False), (MAX_MISSING + 1, None)])
+def test_long_list_of_unknown_members_reports_no_unread_member_as_found(
+    count: int, found: bool | None
+) -> None:
+    unread = members("unread", count)
+    verification = Verification("c0ffee", ready=("a", "b", *unread))
+    planned = failed_refresh(verification, vms(["a", "b", *unread]), vms(["a", *unread]), vms(["a"]))
+    assert missed_by_report(verification, planned, ["a", "b", *unread]) == [found, True, *[None] * count]
