@@ -333,6 +333,23 @@ def test_destroy_does_not_wait_for_the_node_of_a_member_that_it_finds(
     assert not env.cloud.left_running
 
 
+def test_renamed_member_never_counts_as_moved(fleet: Fleet) -> None:
+    ref = fleet.members[0]
+    actions.rename_server(fleet.env, ref)
+    check(fleet, ref)
+    assert "another name" in fleet.env.condition(*POOL_REF, "DriftJobSucceeded")["message"]
+    assert not fleet.run(OUTLIVE_SECONDS + BACKOFF_SECONDS, until=lambda: marks(fleet, ref))
+    assert fleet.env.status_and_reason(*POOL_REF, "DriftJobSucceeded").startswith("True")
+
+
+def test_moved_member_keeps_its_record_while_another_name_is_in_doubt(fleet: Fleet) -> None:
+    ref = lose_node_of_moved_member(fleet)
+    fleet.env.cloud.reused_ids.update(servers(fleet, ref))
+    fleet.run(2 * BACKOFF_SECONDS)
+    assert "another" in fleet.env.condition(*POOL_REF, "DriftJobSucceeded")["message"]
+    assert marks(fleet, ref) == {keys.INSTANCE_MISSED, keys.SKIP_REMEDIATION}
+
+
 def test_short_miss_leaves_no_record(fleet: Fleet) -> None:
     ref = fleet.members[0]
     fleet.env.cloud.migrated.update(servers(fleet, ref))
