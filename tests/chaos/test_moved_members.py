@@ -333,21 +333,29 @@ def test_destroy_does_not_wait_for_the_node_of_a_member_that_it_finds(
     assert not env.cloud.left_running
 
 
-def test_renamed_member_never_counts_as_moved(fleet: Fleet) -> None:
+def test_moved_member_is_kept_although_its_id_was_reused_before_a_miss(fleet: Fleet) -> None:
+    env, ref = fleet.env, fleet.members[0]
+    resources, ids = env.cloud.tracked(ref), servers(fleet, ref)
+    env.cloud.migrated.update(ids)
+    env.cloud.reused_ids.update(ids)
+    env.cloud.reused_before_a_miss.update(ids)
+    check(fleet, ref)
+    fleet.run(OUTLIVE_SECONDS)
+    actions.cut_off_node(env, ref, True)
+    fleet.run(NODE_SECONDS + 5)
+    env.cloud.reused_ids.clear()
+    fleet.run(2 * OUTAGE_SECONDS)
+    assert ref in fleet.members
+    assert env.cloud.tracked(ref) == resources
+
+
+def test_renamed_member_counts_as_moved_until_its_name_is_accepted(fleet: Fleet) -> None:
     ref = fleet.members[0]
     actions.rename_server(fleet.env, ref)
     check(fleet, ref)
-    assert "another name" in fleet.env.condition(*POOL_REF, "DriftJobSucceeded")["message"]
-    assert not fleet.run(OUTLIVE_SECONDS + BACKOFF_SECONDS, until=lambda: marks(fleet, ref))
-    assert fleet.env.status_and_reason(*POOL_REF, "DriftJobSucceeded").startswith("True")
-
-
-def test_moved_member_keeps_its_record_while_another_name_is_in_doubt(fleet: Fleet) -> None:
-    ref = lose_node_of_moved_member(fleet)
-    fleet.env.cloud.reused_ids.update(servers(fleet, ref))
-    fleet.run(2 * BACKOFF_SECONDS)
-    assert "another" in fleet.env.condition(*POOL_REF, "DriftJobSucceeded")["message"]
+    fleet.run(OUTLIVE_SECONDS)
     assert marks(fleet, ref) == {keys.INSTANCE_MISSED, keys.SKIP_REMEDIATION}
+    fleet.wait_for("a check accepts the name", lambda: not marks(fleet, ref), BACKOFF_SECONDS)
 
 
 def test_short_miss_leaves_no_record(fleet: Fleet) -> None:

@@ -46,6 +46,7 @@ from tests.chaos.test_workflows import (
 
 from captf_controllers.api import ledger_keys
 from captf_controllers.api.kinds import MACHINE
+from captf_controllers.observe.exemptions import has_moved
 from captf_runtime.objects import annotations_of
 
 #: The time after which a Job that cannot pull its digest has been replaced with one that runs the tag.
@@ -96,11 +97,16 @@ def migrate_and_delete_machine(fleet: Fleet, ref: ObjectRef) -> None:
 
 
 def end_migrations(fleet: Fleet) -> None:
-    """Move the servers back. A member whose VM was deleted on another host waits for `allow-missing`."""
+    """Move the servers back. A member whose VM was deleted on another host waits for `allow-missing`.
+
+    So does one whose VM was deleted after its Node had outlived a doubt about its name.
+    """
     env, cloud = fleet.env, fleet.env.cloud
     for ref in filter(lambda ref: ref.is_member, map(infrastructure_of, env.stored(MACHINE))):
         is_deleted = not servers(fleet, ref)
-        if is_deleted and any(name.startswith(f"{ref.name}-") for name in cloud.migrated):
+        is_marked = has_moved(env.peek(MACHINE, ref.name) or {})
+        may_have_moved = cloud.migrated.union(cloud.new_names if is_marked else ())
+        if is_deleted and any(name.startswith(f"{ref.name}-") for name in may_have_moved):
             cloud.waits_for_person.add("a moved VM of a pool's member that was deleted")
             fleet.delete_machine(ref)
             actions.confirm_destroy(env, ref, allow_missing=True)

@@ -34,7 +34,7 @@ def verification_result(verification: Verification, refreshed: RefreshResult | N
 
 
 def _after_refresh(verification: Verification, refreshed: RefreshResult) -> dict[str, Any]:
-    missed = refreshed.counted_misses
+    missed = _missed_resources(refreshed)
     result: dict[str, Any] = {
         "resources": missed,
         "providers": provider_list(refreshed.providers),
@@ -55,7 +55,7 @@ def _after_refresh(verification: Verification, refreshed: RefreshResult) -> dict
     if is_in_doubt and not _has_found_resource_of_member(verification, refreshed):
         return result
     if (members := refreshed.missed_members) is not None:
-        result |= _member_lists(verification, missed=members, unknown=refreshed.members_in_doubt - members)
+        result |= _member_lists(verification, missed=members, unknown=set())
     return result
 
 
@@ -71,13 +71,17 @@ def _stopped_after_failed_refresh(verification: Verification, planned: RefreshRe
 
 
 def _continued_after_failed_refresh(planned: RefreshResult) -> dict[str, Any]:
-    result: dict[str, Any] = {"resources": planned.counted_misses}
+    result: dict[str, Any] = {"resources": _missed_resources(planned)}
     # Once the VM is destroyed, the state no longer shows that these resources are not the instance.
     if accessories := sorted(planned.missing_accessories)[:MAX_MISSING]:
         result["losses"] = dict.fromkeys(map(resource_id, accessories), False)
     if planned.unread:
         result["unread"] = True
     return result
+
+
+def _missed_resources(refreshed: RefreshResult) -> list[str]:
+    return [address for address, one in refreshed.missing.items() if one.counts_as_miss]
 
 
 def _unseen_instances(planned: RefreshResult) -> set[str]:
