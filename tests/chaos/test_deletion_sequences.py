@@ -44,6 +44,8 @@ def fail_jobs(env: CheckedEnvironment, ref: ObjectRef, outcome: Any, count: int)
             reconcile(env, ref)
             if env.unfinished_jobs(ref):
                 break
+        # A real Job takes time. Two Jobs that start and end in the same second have no order.
+        actions.advance_time(env, ref, 1)
         for job in env.unfinished_jobs(ref):
             env.runner.finish(job, outcome)
 
