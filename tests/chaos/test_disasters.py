@@ -281,6 +281,27 @@ def test_kubectl_restore_ends_a_deletion_and_destroys_nothing(env: CheckedEnviro
     assert all(map(env.has_finalizer, ALL_REFS))
 
 
+def restore_with_the_status_of_a_deletion(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.all_deleting)
+    actions.restore_backup(env, CLUSTER_REF, RestoreOptions(Tool.KUBECTL, status=True))
+    run_normally(env)
+
+
+def test_restored_status_does_not_report_a_deletion_that_has_ended(env: CheckedEnvironment) -> None:
+    restore_with_the_status_of_a_deletion(env)
+    assert env.status_and_reason(*MACHINE_REF, "Deleting") == "False/NotDeleting"
+    assert env.status_and_reason(*MACHINE_REF, "Ready").startswith("True")
+
+
+def test_deletion_from_before_a_restore_does_not_hide_a_hand_over(env: CheckedEnvironment) -> None:
+    restore_with_the_status_of_a_deletion(env)
+    resources = set(env.cloud.existing)
+    hand_over_without_a_manager(env, CLUSTER_REF)
+    run_normally(env, 2)
+    assert env.status_and_reason(*MACHINE_REF, "Paused") == "True/LeftBehind"
+    assert set(env.cloud.existing) == resources
+
+
 @pytest.mark.parametrize("outcome", ["failed", "succeeded"])
 @pytest.mark.parametrize("status", [False, True])
 def test_kubectl_restore_of_a_destroyed_machine_creates_nothing(
