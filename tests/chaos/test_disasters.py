@@ -302,6 +302,68 @@ def test_deletion_from_before_a_restore_does_not_hide_a_hand_over(env: CheckedEn
     assert set(env.cloud.existing) == resources
 
 
+def start_destroy(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    starting_points.reset(
+        env, starting_points.cluster_ready if ref == CLUSTER_REF else starting_points.all_ready
+    )
+    actions.delete(env, ref)
+    env.settle(*ref)
+
+
+def restore_as_live_objects(env: CheckedEnvironment) -> None:
+    """Restore a dump ten minutes later, with the status and with valid owner references."""
+    actions.take_backup(env, CLUSTER_REF)
+    assert env.backup is not None
+    for _, obj in env.backup.content.items:
+        obj["metadata"].pop("deletionTimestamp", None)
+    env.advance(600)
+    actions.restore_backup(env, CLUSTER_REF, RestoreOptions(status=True))
+
+
+def test_restored_deletion_does_not_hide_a_hand_over_before_the_first_reconcile(
+    env: CheckedEnvironment, ref: ObjectRef
+) -> None:
+    start_destroy(env, ref)
+    actions.finish_job(env, ref, "failed")
+    env.checked_reconcile(ref)
+    restore_as_live_objects(env)
+    hand_over_without_a_manager(env, ref)
+    run_normally(env, 2)
+    assert env.status_and_reason(*ref, "Paused") == "True/LeftBehind"
+
+
+def test_restored_status_does_not_report_a_failed_destroy(env: CheckedEnvironment, ref: ObjectRef) -> None:
+    start_destroy(env, ref)
+    actions.finish_job(env, ref, "failed")
+    env.checked_reconcile(ref)
+    restore_as_live_objects(env)
+    run_normally(env, 2)
+    assert env.status_and_reason(*ref, "ApplyJobSucceeded") == "True/ApplySucceeded"
+
+
+@pytest.mark.parametrize("outcome", ["failed", "succeeded"])
+def test_destroy_from_before_a_restore_does_not_replace_the_next_one(
+    env: CheckedEnvironment, outcome: Outcome
+) -> None:
+    start_destroy(env, CLUSTER_REF)
+    actions.pause_object(env, CLUSTER_REF, True)  # The pause delays the cleanup.
+    actions.finish_job(env, CLUSTER_REF, "succeeded", "recorded")
+    env.checked_reconcile(CLUSTER_REF)
+    assert env.status_and_reason(*CLUSTER_REF, "ApplyJobSucceeded") == "True/DestroySucceeded"
+    restore_as_live_objects(env)
+    actions.pause_object(env, CLUSTER_REF, False)
+    actions.change_size(env, CLUSTER_REF, 7)
+    for _ in range(3):
+        env.checked_reconcile(CLUSTER_REF)
+    assert env.running_job(CLUSTER_REF.name, op="apply")
+    actions.delete(env, CLUSTER_REF)
+    env.checked_reconcile(CLUSTER_REF)
+    actions.finish_job(env, CLUSTER_REF, outcome, "recorded")
+    actions.delete_finished_jobs(env, CLUSTER_REF)
+    run_normally(env, 3)
+    assert env.object_of(CLUSTER_REF) or not env.cloud.existing
+
+
 @pytest.mark.parametrize("outcome", ["failed", "succeeded"])
 @pytest.mark.parametrize("status", [False, True])
 def test_kubectl_restore_of_a_destroyed_machine_creates_nothing(

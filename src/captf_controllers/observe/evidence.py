@@ -29,7 +29,7 @@ from captf_controllers.ledger import storage
 from captf_controllers.ledger.encoding import annotations_to_remove
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.observe.holds import StateHold
-from captf_controllers.observe.previous import FailedJob, read_previous
+from captf_controllers.observe.previous import FailedJob, read_previous, without_earlier_deletion
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.state.lock import Lock, LockKind
 from captf_controllers.state.missing import missing_in
@@ -148,7 +148,10 @@ class Evidence:
         #: True for clusters and pools, which apply a changed spec. A machine is immutable.
         self.mutable = kind in MUTABLE_KINDS
         self.spec = cast(WorkspaceSpec, spec_of(obj, RESOURCES[kind].spec))
-        self.status = cast(WorkspaceStatus, status_of(obj, RESOURCES[kind].status or WorkspaceStatus))
+        status = cast(WorkspaceStatus, status_of(obj, RESOURCES[kind].status or WorkspaceStatus))
+        self.status = without_earlier_deletion(
+            self.owner, status, creation_timestamp_of(obj), deleting=self.deleting
+        )
         self.previous = read_previous(self.owner, self.status)
         self.ledger = storage.from_object(self.owner, obj, state_checked=self.previous.state_checked)
 

@@ -11,6 +11,8 @@ from dataclasses import dataclass
 from datetime import datetime
 from typing import NamedTuple
 
+import msgspec
+
 from captf_controllers.api import conditions as types
 from captf_controllers.api import names, reasons
 from captf_controllers.api.kinds import CLUSTER
@@ -74,6 +76,28 @@ class Previous:
     outputs_published: bool = False
     #: The autoscaling mode of a pool, such as `ReplicasManagedByModule`.
     autoscaling: str = ""
+
+
+def without_earlier_deletion(
+    owner: Owner, status: WorkspaceStatus, created: datetime | None, *, deleting: bool
+) -> WorkspaceStatus:
+    """Remove the conditions that a restore brought back from the deletion of an earlier object. This function is pure.
+
+    `Deleting` would count as an accepted request, and the result of a destroy as the result of this object's destroy.
+    """
+    conditions = status.conditions or ()
+    seen = next((one for one in conditions if (one.type, one.status) == (types.DELETING, types.TRUE)), None)
+    if seen is None:
+        return status
+    since = seen.last_transition_time
+    if deleting and (created is None or since is None or since >= created):
+        return status
+    outdated = {types.DELETING}
+    result = stored_observations(status).get(types.APPLY_JOB_SUCCEEDED, _ABSENT)
+    if names.job_op(owner.kind, owner.name, result.job) == "destroy":
+        outdated.add(types.APPLY_JOB_SUCCEEDED)
+    kept = [one for one in conditions if one.type not in outdated]
+    return msgspec.structs.replace(status, conditions=kept)
 
 
 def read_previous(owner: Owner, status: WorkspaceStatus) -> Previous:
