@@ -96,7 +96,7 @@ def without_earlier_deletion(
     result = stored_observations(status).get(types.APPLY_JOB_SUCCEEDED, _ABSENT)
     if names.job_op(owner.kind, owner.name, result.job) == "destroy":
         outdated.add(types.APPLY_JOB_SUCCEEDED)
-    kept = [one for one in conditions if one.type not in outdated]
+    kept = tuple(one for one in conditions if one.type not in outdated)
     return msgspec.structs.replace(status, conditions=kept)
 
 
