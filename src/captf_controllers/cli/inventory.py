@@ -40,7 +40,7 @@ class Inventory:
 
 def resource_line(address: str, description: Description) -> str:
     """Return an address with the name and the ID of its resource, such as `hcloud_server.vm (name m1, ID 42)`."""
-    return f"{address} ({description})" if any(description) else address
+    return f"{address} ({description})" if description.name or description.id else address
 
 
 def list_command(owner: Owner) -> str:

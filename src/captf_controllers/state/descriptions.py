@@ -20,6 +20,7 @@ from captf_controllers.runner.plan.provider_table import STATE_ONLY_PROVIDERS
 from captf_controllers.runner.redaction import MIN_BULK_LINE_BYTES, REPLACEMENT, Redactor
 from captf_controllers.runner.state.sensitive_attributes import marked_texts
 from captf_controllers.state.addresses import deposed_suffix, instance_address, managed_addresses
+from captf_controllers.state.leftovers import keeping_argument
 from captf_controllers.state.parsing import Entry, StateUnreadable, assemble, decode_limited, decompress
 from captf_controllers.text import elide_middle, printable
 from captf_runtime.objects import Object
@@ -32,10 +33,14 @@ _MAX_SHOWN_BYTES: Final = 256
 
 
 class Description(NamedTuple):
-    """The printable name and ID of a resource instance. Each is "" if there is none, or `(sensitive)`."""
+    """The printable name and ID of a resource instance. Each is "" if there is none, or `(sensitive)`.
+
+    `left_by` is the argument with which a destroy leaves the resource or its disk behind, or "". See `leftovers`.
+    """
 
     name: str = ""
     id: str = ""
+    left_by: str = ""
 
     def has_other_id_than(self, other: Description) -> bool:
         """Return whether both IDs are visible and differ."""
@@ -83,6 +88,11 @@ def managed_resources(base: str, secrets: Sequence[Object]) -> Resources:
     return {address: described.get(address, Description()) for address in addresses}
 
 
+def left_behind(resources: Resources) -> Resources:
+    """Return the resources that a successful destroy leaves on the platform, as a whole or in part."""
+    return {address: one for address, one in resources.items() if one.left_by}
+
+
 def describe_resources(content: bytes) -> Resources:
     """Return the descriptions of the managed resources in a state document.
 
@@ -111,10 +121,13 @@ def _describe(resources: Sequence[_Resource]) -> Resources:
             address = instance_address(resource.module, resource.type, resource.name, instance.index_key)
             # The redactor ignores a secret of fewer than four bytes.
             own_secrets = marked & {name, id_} - {""}
-            found[address + deposed_suffix(instance.deposed)] = (Description(name, id_), own_secrets)
+            description = Description(name, id_, keeping_argument(resource.type, attributes))
+            found[address + deposed_suffix(instance.deposed)] = (description, own_secrets)
     return {
-        address: Description(*(_shown(text, own_secrets, redactor) for text in description))
-        for address, (description, own_secrets) in found.items()
+        address: one._replace(
+            name=_shown(one.name, own_secrets, redactor), id=_shown(one.id, own_secrets, redactor)
+        )
+        for address, (one, own_secrets) in found.items()
     }
 
 

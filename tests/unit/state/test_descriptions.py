@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from captf_controllers.state.descriptions import describe_resources
+from captf_controllers.state.descriptions import describe_resources, left_behind
 
 
 def resource(attributes: object, *paths: list[str | int], type_: str = "hv_vm", mode: str = "managed") -> Any:
@@ -86,3 +86,32 @@ def test_nothing_is_shown_if_the_marks_have_an_unknown_layout() -> None:
     unknown = resource({"name": "hunter2"})
     unknown["instances"][0]["sensitive_attributes"] = {"name": True}
     assert described(unknown) == []
+
+
+@pytest.mark.parametrize(
+    ("type_", "attributes", "expected"),
+    [
+        ("aws_cloudwatch_log_group", {"skip_destroy": True}, ["skip_destroy = true"]),
+        ("aws_cloudwatch_log_group", {"skip_destroy": False}, []),
+        ("aws_volume_attachment", {"skip_destroy": True}, []),
+        ("google_sql_user", {"deletion_policy": "ABANDON"}, ['deletion_policy = "ABANDON"']),
+        ("google_sql_user", {"deletion_policy": "DELETE"}, []),
+        (
+            "vsphere_virtual_machine",
+            {"disk": [{"keep_on_remove": False}, {"keep_on_remove": True}]},
+            ["disk.keep_on_remove = true"],
+        ),
+        (
+            "aws_instance",
+            {"root_block_device": [{"delete_on_termination": False}]},
+            ["root_block_device.delete_on_termination = false"],
+        ),
+        ("aws_instance", {"root_block_device": None}, []),
+        ("aws_launch_template", {"root_block_device": [{"delete_on_termination": False}]}, []),
+    ],
+)
+def test_argument_that_outlasts_a_destroy_is_named(
+    type_: str, attributes: object, expected: list[str]
+) -> None:
+    resources = describe_resources(json.dumps({"resources": [resource(attributes, type_=type_)]}).encode())
+    assert [one.left_by for one in left_behind(resources).values()] == expected
