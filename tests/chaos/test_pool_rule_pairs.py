@@ -20,11 +20,10 @@ from tests.chaos.test_workflows import BACKOFF_SECONDS, Event, check, use_wrong_
 from tests.integration.reconcile.test_pool_edits import DATA_DISKS, NEW_OS, SILENT, start
 from tests.integration.reconcile.test_pool_unanswered import confirm
 from tests.support.environment import Harness
-from tests.support.pool_cloud import NO_CAPACITY, CloudPool
+from tests.support.pool_cloud import CloudPool
 from tests.support.pool_machines import NAME
 
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
-from captf_controllers.runner.report.unanswered import NO_RESPONSE
 from captf_runtime.client.errors import Invalid
 
 NEW_SIZE = 2
@@ -160,11 +159,11 @@ def test_single_miss_before_a_long_drain_needs_no_person(
 def roll_out_without_response(pool: CloudPool) -> str:
     """Start a rollout, and return its extra member, whose creation gets no response."""
     pool.full_zones = {"a"}
-    pool.creation_error = NO_RESPONSE.removeprefix(": ")
+    pool.loses_responses = True
     pool.edit(**NEW_OS)
     pool.run(6)
     pool.full_zones = set()
-    pool.creation_error = NO_CAPACITY
+    pool.loses_responses = False
     (held,) = pool.failing()
     return held
 

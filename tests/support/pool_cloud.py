@@ -30,7 +30,7 @@ from captf_controllers.runner.plan.verification_request import (
     parse_verification,
 )
 from captf_controllers.runner.plan.verification_result import verification_result
-from captf_runtime.objects import SECRET, Object, annotations_of, is_deleting, name_of
+from captf_runtime.objects import SECRET, Object, annotations_of, format_time, is_deleting, name_of
 
 #: "rejected" leaves no resource, "tainted" leaves one, and "plan" stops the run before any change and names no address.
 Failure = Literal["rejected", "tainted", "plan"]
@@ -55,6 +55,8 @@ class CloudPool(MemberPool):
         self.failure = failure
         #: The error of each failed creation, as the runner reports it.
         self.creation_error = NO_CAPACITY
+        #: Whether each failed creation counts as a request without a response.
+        self.loses_responses = False
         self.full_zones: set[str] = set()
         #: The members whose instances cannot be created, and those whose instances cannot be destroyed.
         self.broken: set[str] = set()
@@ -206,6 +208,9 @@ class CloudPool(MemberPool):
         outcome: Any = "failed" if errors else "succeeded"
         tail = errors[0].partition(": ")[2] if errors else ""
         self._finish(job, outcome, tail=tail, errors=tuple(errors[:10]), state=self._outputs)
+        if failed and self.loses_responses:
+            now = format_time(self.harness.clock.now())
+            self.harness.record_progress(job, since=now, ended=True, unanswered=failed)
         self._write_state(self._document(self._in_state, self._outputs))
 
     def _refresh(self, job: Object, observation: RefreshResult) -> None:

@@ -3,14 +3,20 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from hack.sidecar_api import NAMESPACE, api_access
 from tests.system.hypervisor import PROVIDER, Fault, Hypervisor, write_mirror, write_runtime_without_tls
 from tests.system.module_image import ModuleImage, contract_inputs, render
 
+from captf_controllers.api.ledger_keys import APPLY_PROGRESS
+from captf_controllers.ledger.unfinished import Progress, encode_progress, parse_progress
 from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.terraform.diagnostics import UiReader
+from captf_runtime.objects import SECRET, annotations_of
+from captf_runtime.testing.fake import FakeApiServer
 from captf_runtime.testing.programs import require
 
 VMS = """
@@ -37,6 +43,12 @@ class VmImage(ModuleImage):
 @pytest.fixture(params=["default", pytest.param("tofu", marks=pytest.mark.long)])
 def image(request: pytest.FixtureRequest, tmp_path: Path) -> VmImage:
     return VmImage(tmp_path, require("tofu") if request.param == "tofu" else find_runtime())
+
+
+@pytest.fixture
+def api_server() -> Iterator[FakeApiServer]:
+    with FakeApiServer(tls=True, controllers=False) as server:
+        yield server
 
 
 def address(name: str) -> str:
@@ -77,7 +89,9 @@ def test_each_creation_without_a_result_is_recognized(image: VmImage) -> None:
     assert ui.unknown_outcome == set(map(address, lost))
 
 
-def test_pool_names_only_the_member_whose_creation_got_no_response(tmp_path: Path) -> None:
+def test_pool_names_only_the_member_whose_creation_got_no_response(
+    tmp_path: Path, api_server: FakeApiServer
+) -> None:
     image = VmImage(tmp_path, find_runtime())
     faults: dict[str, Fault] = {
         "pool-bbbbb": "no response",
@@ -89,13 +103,17 @@ def test_pool_names_only_the_member_whose_creation_got_no_response(tmp_path: Pat
     values = contract_inputs("machine") | {"hypervisor": str(image.hypervisor.folder), "names": [*faults]}
     members = {"captf_members": {name: {} for name in faults}}
     image.write_root(render("machine", values, image.backend), values | members)
-    ran = image.run("apply")
-    first, *others = ran.error["resources"]
-    assert first == f"{address('pool-bbbbb')}: the creation got no response"
-    assert sorted(others) == [
-        f"{address(name)}: Cannot create the VM" for name in ("pool-ccccc", "pool-ddddd")
-    ]
-    assert address("pool-bbbbb") in ran.result["failedCreations"]
+    image.api_access = api_access(api_server, tmp_path)
+    image.environ["KUBE_NAMESPACE"] = NAMESPACE
+    annotations = {APPLY_PROGRESS: encode_progress(Progress("apply"))}
+    api_server.objects.create(SECRET, NAMESPACE, {"metadata": {"name": "record", "annotations": annotations}})
+    ran = image.run("apply", "--job-name=apply", "--attempt-record=record")
+    record = annotations_of(api_server.objects.get(SECRET, NAMESPACE, "record") or {})
+    progress = parse_progress(record[APPLY_PROGRESS], "apply")
+    assert progress is not None
+    assert (progress.ended, progress.unanswered) == (True, ("pool-bbbbb",))
+    assert address("pool-bbbbb") in progress.failed
+    assert list(progress.failed) == ran.result["failedCreations"]
 
 
 @pytest.mark.parametrize("has_cleanup", [True, False])

@@ -222,11 +222,17 @@ def state_unsaved(ledger: Ledger, job: str, cause: str) -> Ledger:
     return with_durable(ledger, progress=unsaved)
 
 
-def unanswered_members_retained(ledger: Ledger, members: Sequence[str], now: datetime) -> Ledger:
+def unanswered_members_held(ledger: Ledger) -> Ledger:
+    """Remove the members from the progress record once their holds are stored, so that a confirmation is final."""
+    progress = ledger.durable.progress if ledger.durable is not None else None
+    return with_durable(ledger, progress=replace(progress, unanswered=())) if progress else ledger
+
+
+def pool_held_for_members(ledger: Ledger, members: Sequence[str], now: datetime) -> Ledger:
     """Record in a pool's durable inputs that the creation of these members got no response.
 
-    Retain keeps that Secret, but not the members' objects. The latest apply then has an unknown outcome, which holds
-    the pool that adopts the state until a user confirms that no untracked VM exists.
+    This is for members without an object, as after a Retain. The latest apply then has an unknown outcome, which holds
+    the pool, or the one that adopts its state, until a user confirms that no untracked VM exists.
     """
     if ledger.durable is None:
         return ledger

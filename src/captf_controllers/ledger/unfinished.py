@@ -8,6 +8,11 @@ from typing import Final
 
 import msgspec
 
+from captf_controllers.status.conditions import legible
+
+_MAX_FAILED: Final = 10
+_ADDRESS_BYTES: Final = 128
+
 
 @dataclass(frozen=True, slots=True)
 class Progress:
@@ -23,6 +28,8 @@ class Progress:
         count: the number of completed resources and the number of planned resources.
         uncertain: why the state may be incomplete even if it lists all of `creating`, or "". The text continues the
             sentence "Job <name> ...".
+        unanswered: the members of a pool whose creation got no response, until the hold is on their objects.
+        failed: the resources whose creation began and failed, as in the Job's result, which is lost with the pod.
     """
 
     job: str
@@ -33,6 +40,8 @@ class Progress:
     more: int = 0
     count: tuple[int, int] = (0, 0)
     uncertain: str = ""
+    unanswered: tuple[str, ...] = ()
+    failed: tuple[str, ...] = ()
 
     @property
     def step(self) -> str:
@@ -110,4 +119,7 @@ def parse_progress(text: str | None, job: str) -> Progress | None:
         found = _decode(text or "")
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return None
-    return replace(found, more=max(found.more, 0)) if job and found.job == job else None
+    if not job or found.job != job:
+        return None
+    failed = tuple(legible(one, _ADDRESS_BYTES) for one in found.failed[:_MAX_FAILED] if one)
+    return replace(found, more=max(found.more, 0), failed=failed)

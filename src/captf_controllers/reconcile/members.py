@@ -39,7 +39,7 @@ from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.json_paths import at
 from captf_controllers.ledger import transitions
 from captf_controllers.ledger.data_disks import MembersWithDisks
-from captf_controllers.observe.evidence import BLOCKED_DRAIN_MINUTES, Evidence
+from captf_controllers.observe.evidence import BLOCKED_DRAIN_MINUTES, Evidence, retained_by
 from captf_controllers.pool import member_facts, scaling_and_rollout
 from captf_controllers.pool.machines import deletion_timeouts, is_owned
 from captf_controllers.pool.member_client import MemberClient
@@ -52,6 +52,7 @@ from captf_controllers.pool.member_status import (
 )
 from captf_controllers.pool.member_view import MODULE_CONFIGURATION, MemberView
 from captf_controllers.pool.module_hashes import module_hash
+from captf_controllers.pool.unanswered import hold_members, unanswered_in_record
 from captf_controllers.reconcile.environment import Environment
 from captf_controllers.reconcile.launch import job_inputs
 from captf_controllers.reconcile.launch.staleness import is_decision_stale
@@ -145,6 +146,20 @@ def add_members_input(
     return request
 
 
+def record_unanswered_creations(scope: Scope) -> None:
+    """Move the holds in the progress record to the members' objects. A member without one holds the whole pool.
+
+    This phase depends neither on the Job nor on the status. It also runs during a pause and during a deletion.
+    """
+    durable = scope.ledger.durable
+    if durable is None or not (held := unanswered_in_record(scope.ledger)) or retained_by([durable.secret]):
+        return
+    ledger = transitions.unanswered_members_held(scope.ledger)
+    if without_object := hold_members(scope.client, scope.owner, held, durable.job):
+        ledger = transitions.pool_held_for_members(ledger, without_object, scope.now)
+    scope.record(ledger)
+
+
 def hold_for_unanswered_creation(scope: Scope) -> Blocker | None:
     """Return a blocker if a member may have a VM that the pool's destroy would miss."""
     if not narrow(scope.spec, TerraformMachinePoolSpec).machine_pool_machines:
@@ -160,8 +175,10 @@ def retain_unanswered_creations(scope: Scope) -> None:
     if not narrow(scope.spec, TerraformMachinePoolSpec).machine_pool_machines:
         return
     listed = _client(scope.client, scope.env, scope).list_members()
-    if held := sorted(name for name, member in listed.items() if member_facts.unanswered_job_of(member)):
-        scope.record(transitions.unanswered_members_retained(scope.ledger, held, scope.now))
+    annotated = (name for name, member in listed.items() if member_facts.unanswered_job_of(member))
+    if held := sorted({*annotated, *unanswered_in_record(scope.ledger)}):
+        ledger = transitions.unanswered_members_held(scope.ledger)
+        scope.record(transitions.pool_held_for_members(ledger, held, scope.now))
 
 
 def drain_before_destroy(scope: Scope) -> Blocker | None:

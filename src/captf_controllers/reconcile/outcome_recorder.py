@@ -132,6 +132,8 @@ class OutcomeRecorder:
             self._store(transitions.resources_changed(self._with_values_of(apply), apply.name))
         if apply.result is not None and apply.result.failed_creations:
             self._store(transitions.creations_failed(self.ledger, apply.result.failed_creations))
+        elif progress is not None and progress.failed:
+            self._store(transitions.creations_failed(self.ledger, progress.failed))
         if apply.result is not None and (cause := apply.result.unsaved_state):
             self._store(transitions.state_unsaved(self.ledger, apply.name, cause))
         # If the durable inputs are missing, the state that the apply wrote may be missing too.

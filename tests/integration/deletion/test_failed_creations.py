@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import re
 
+import pytest
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
+from tests.support.environment import TEAM
 from tests.support.vm_states import VM, write_vm_state
 
+from captf_controllers.api.ledger_keys import FAILED_CREATIONS
+from captf_runtime.objects import JOB, POD, annotations_of, format_time, name_of
 from captf_runtime.testing.faults import Match, forbidden
 
 DISK = "module.role.hv_disk.this"
@@ -32,6 +36,21 @@ def test_deletion_without_a_state_names_the_failed_creations_of_all_applies(case
     (warning,) = case.event_messages("ResourcesForgotten")
     assert warning.endswith(f"{DISK}, {VM}")
     assert "nothing to destroy" not in str(case.event_messages("FinalizerRemoved"))
+
+
+@pytest.mark.parametrize("deletes_job", [False, True], ids=["pod", "pod and Job"])
+def test_failed_creation_is_named_without_the_result(machine_case: Case, deletes_job: bool) -> None:
+    case, harness = machine_case, machine_case.harness
+    case.add()
+    case.settle()
+    job = harness.running_job(case.name)
+    case.end("failed", failedCreations=[VM])
+    harness.record_progress(job, since=format_time(harness.clock.now()), ended=True, failed=[VM])
+    harness.client.delete(POD, f"{name_of(job)}-x7k2p", TEAM, propagation_policy="Background")
+    if deletes_job:
+        harness.client.delete(JOB, name_of(job), TEAM, propagation_policy="Background")
+    case.settle()
+    assert VM in annotations_of(case.object)[FAILED_CREATIONS]
 
 
 def test_failed_creation_outlives_a_successful_retry(captf: CommandLine, case: Case) -> None:

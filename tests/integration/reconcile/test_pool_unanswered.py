@@ -15,8 +15,7 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_POOL_MACHINE,
 )
 from captf_controllers.api.storage_keys import UNANSWERED_JOB
-from captf_controllers.runner.report.unanswered import NO_RESPONSE
-from captf_runtime.objects import annotations_of, is_deleting
+from captf_runtime.objects import JOB, POD, annotations_of, is_deleting, name_of
 
 
 def scale_out_without_response(harness: Harness) -> CloudPool:
@@ -25,7 +24,7 @@ def scale_out_without_response(harness: Harness) -> CloudPool:
     pool.start(1, "ab")
     pool.run_until_ready()
     pool.full_zones = {"b"}
-    pool.creation_error = NO_RESPONSE.removeprefix(": ")
+    pool.loses_responses = True
     pool.change(replicas=2)
     return pool
 
@@ -59,6 +58,56 @@ def test_member_is_neither_retried_nor_replaced_until_the_confirmation(pool: Clo
     pool.run_until_ready()
     assert held in pool.servers
     assert annotations_of(pool.members()[held]).keys().isdisjoint({CONFIRM_NO_RESOURCES, UNANSWERED_JOB})
+
+
+def fail_apply_unseen(pool: CloudPool) -> tuple[str, str]:
+    """Let the apply of the scale-out fail without a reconcile after it. Return its Job and the new member."""
+    pool.harness.settle(POOL, NAME)
+    job = name_of(pool.harness.running_job(NAME))
+    (member,) = pool.members().keys() - pool.servers.keys()
+    pool.tick()
+    pool.full_zones = set()
+    assert UNANSWERED_JOB not in annotations_of(pool.members()[member])
+    return job, member
+
+
+@pytest.mark.parametrize("lost", ["pod", "pod and Job", "pod, Job and status"])
+def test_hold_does_not_depend_on_the_result_of_the_job(harness: Harness, lost: str) -> None:
+    pool = scale_out_without_response(harness)
+    job, held = fail_apply_unseen(pool)
+    harness.client.delete(POD, f"{job}-x7k2p", TEAM, propagation_policy="Background")
+    if "Job" in lost:
+        harness.client.delete(JOB, job, TEAM, propagation_policy="Background")
+    if "status" in lost:
+        patch = {"status": {"activeJob": None}}
+        harness.client.patch(TERRAFORM_MACHINE_POOL, NAME, patch, TEAM, subresource="status")
+    pool.run(8, seconds=600)
+    assert held not in pool.servers
+
+    confirm(pool, held, pool.condition()[1])
+    pool.run_until_ready()
+    assert held in pool.servers
+
+
+def test_member_without_an_object_holds_the_whole_pool(harness: Harness) -> None:
+    pool = scale_out_without_response(harness)
+    _, held = fail_apply_unseen(pool)
+    harness.client.patch(TERRAFORM_MACHINE_POOL_MACHINE, held, {"metadata": {"finalizers": None}}, TEAM)
+    harness.client.delete(TERRAFORM_MACHINE_POOL_MACHINE, held, TEAM, propagation_policy="Background")
+    pool.run(4, seconds=600)
+    status, message = pool.condition("StateReadable")
+    assert (status, len(pool.servers)) == ("False/ApplyOutcomeUnknown", 1)
+    assert held in message
+
+
+def test_job_of_0_12_0_names_the_member_in_its_result(harness: Harness) -> None:
+    pool = scale_out_without_response(harness)
+    pool.loses_responses = False
+    pool.creation_error = "the creation got no response"
+    _, held = fail_apply_unseen(pool)
+    pool.run(8, seconds=600)
+    assert held not in pool.servers
+    assert UNANSWERED_JOB in annotations_of(pool.members()[held])
 
 
 def test_hold_survives_a_move_that_has_waited_for_the_apply(harness: Harness) -> None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from captf_controllers.runner.report.unanswered import can_hold_members, unanswered_creations
+from captf_controllers.runner.report.unanswered import members_to_hold, unanswered_creations
 from captf_controllers.runner.terraform.diagnostics import Diagnostic
 
 VM = "module.role.proxmox_vm_qemu.node"
@@ -31,17 +31,16 @@ def test_only_a_request_for_a_vm_that_was_sent_counts(address: str, detail: str,
 
 
 @pytest.mark.parametrize(
-    ("keys", "members", "holds_only_members"),
+    ("keys", "members", "held"),
     [
-        (MEMBERS[:5], MEMBERS, True),
-        (MEMBERS, MEMBERS, False),
-        ([MEMBERS[0], "gateway"], MEMBERS, False),
-        ([f"{MEMBERS[0]}/{'x' * 200}"], MEMBERS, False),
-        (MEMBERS[:1], [], False),
+        (MEMBERS, MEMBERS, MEMBERS),
+        ([f"{MEMBERS[0]}/{'x' * 200}"], MEMBERS, MEMBERS[:1]),
+        ([MEMBERS[0], "gateway"], MEMBERS, []),
+        (MEMBERS[:1], [], []),
     ],
-    ids=["members", "too many", "shared VM", "long address", "no Machines"],
+    ids=["members", "long address", "shared VM", "no Machines"],
 )
-def test_whole_object_is_held_unless_the_result_can_name_each_member(
-    keys: list[str], members: list[str], holds_only_members: bool
+def test_members_are_held_only_if_each_address_names_one(
+    keys: list[str], members: list[str], held: list[str]
 ) -> None:
-    assert can_hold_members([f'{VM}["{key}"]' for key in keys], members) == holds_only_members
+    assert members_to_hold([f'{VM}["{key}"]' for key in keys], members) == held

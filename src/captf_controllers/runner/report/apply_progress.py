@@ -10,6 +10,8 @@ The annotation is a write-ahead log for that case:
 - Each creation is recorded again when it starts. This covers a machine's first apply, which has no separate plan step.
 - When the runtime has exited, the list is reduced to the resources whose outcome is unknown. If there are none and the
   state is stored, the apply is marked as ended. So is an apply whose runtime was killed before it had a plan.
+- The last write also names the failed creations, and a pool's members whose creation got no response. If that write
+  fails, the record stays unfinished, which holds the whole object.
 
 The runtime does not wait for these updates, and the API server may be unreachable. That is why the planned resources
 are recorded first.
@@ -24,7 +26,7 @@ from __future__ import annotations
 import json
 import os
 import time
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
@@ -79,6 +81,8 @@ class Progress:
     _planned: dict[str, str] = field(default_factory=dict)
     _creating: dict[str, str] = field(default_factory=dict)
     _replacing: set[str] = field(default_factory=set)
+    _unanswered: Sequence[str] = ()
+    _failed: Sequence[str] = ()
     _version: str = ""
     _timeout: float = _TIMEOUT
     _dirty: bool = False
@@ -134,12 +138,26 @@ class Progress:
         self._uncertain = f"could not save its state: {truncate(cause, 512)}"
         self._flush(0.0)
 
-    def end(self, *, state_saved: bool, unknown: Collection[str] = ()) -> None:
+    def end(
+        self,
+        *,
+        state_saved: bool,
+        unknown: Collection[str] = (),
+        unanswered: Sequence[str] = (),
+        failed: Sequence[str] = (),
+    ) -> None:
         """Write the apply's progress annotation for the last time.
 
         If the state was saved, only the resources in `unknown`, whose outcome Terraform could not determine, can be
         missing from the state.
+
+        Args:
+            unanswered: the members of a pool that the manager must hold, because their creation got no response.
+            failed: the resources whose creation began and failed, and that the state does not track.
         """
+        self._unanswered = unanswered
+        self._failed = failed
+        self._dirty |= bool(unanswered)
         if state_saved:
             self._creating = {name: since for name, since in self._creating.items() if name in unknown}
             self._ended, self._uncertain, self._dirty = not self._creating, "", True
@@ -217,6 +235,10 @@ class Progress:
             "since": self._since,
             "count": self._count,
         }
+        if self._unanswered:
+            document["unanswered"] = self._unanswered
+        if self._failed:
+            document["failed"] = self._failed
         if self._ended:
             return {**document, "ended": True}
         # If room runs out, the newest creations are kept: the state is the least likely to list them.

@@ -12,11 +12,7 @@ from collections.abc import Collection, Sequence
 from captf_controllers.runner.plan.members import member_pattern
 from captf_controllers.runner.plan.provider_table import is_vm, may_be_vm
 from captf_controllers.runner.plan.resource_types import block_of
-from captf_controllers.runner.terraform.diagnostics import MAX_RESOURCES, Diagnostic
-from captf_controllers.text import encoded
-
-#: Ends the line of `error.resources` from which the manager learns that it must hold a member.
-NO_RESPONSE = ": the creation got no response"
+from captf_controllers.runner.terraform.diagnostics import Diagnostic
 
 #: The errors of Go's HTTP client, of a proxy, and of digitalocean/go-libvirt (rpc.go) for a lost response.
 _LOST_RESPONSE = re.compile(
@@ -25,9 +21,6 @@ _LOST_RESPONSE = re.compile(
 )
 #: Go's word for an attempt to connect. No request was sent in that case.
 _NOT_SENT = re.compile(r"\bdial\b")
-#: These lines always fit into a Job's result. With more or longer ones, the whole pool is held.
-_MAX_MEMBERS = 5
-_MAX_LINE_BYTES = 200
 
 
 def unanswered_creations(diagnostics: Sequence[Diagnostic], untracked: Collection[str]) -> list[str]:
@@ -51,17 +44,8 @@ def unanswered_creations(diagnostics: Sequence[Diagnostic], untracked: Collectio
     return sorted(found)
 
 
-def can_hold_members(unanswered: Sequence[str], members: Collection[str]) -> bool:
-    """Return whether each address names one of a pool's `members`, and the Job's result has room for all of them."""
+def members_to_hold(unanswered: Sequence[str], members: Collection[str]) -> list[str]:
+    """Return the members of a pool that these addresses name, or none if one address names no member."""
     pattern = member_pattern(members)
-    return len(unanswered) <= _MAX_MEMBERS and all(
-        any(name in members for name in pattern.findall(address))
-        and len(encoded(address + NO_RESPONSE)) <= _MAX_LINE_BYTES
-        for address in unanswered
-    )
-
-
-def with_unanswered(resources: Sequence[str], unanswered: Sequence[str]) -> list[str]:
-    """Return the lines of `error.resources`, in which those of the unanswered creations are replaced and come first."""
-    others = [line for line in resources if line.partition(": ")[0] not in unanswered]
-    return [*(address + NO_RESPONSE for address in unanswered), *others][:MAX_RESOURCES]
+    named = [{name for name in pattern.findall(address) if name in members} for address in unanswered]
+    return sorted(set().union(*named)) if all(named) else []
