@@ -74,7 +74,7 @@ def test_every_format_may_have_a_byte_order_mark_but_is_not_utf16(
     Path(name).write_bytes(text.encode(encoding))
     assert read_values(Path(name), runtime) == {"window": "22:30", "for": ["ü", 1]}
     Path(name).write_bytes(text.encode("utf-16"))
-    with pytest.raises(AuthoringError, match="the file is not UTF-8"):
+    with pytest.raises(AuthoringError, match="The file is in UTF-16"):
         read_values(Path(name), runtime)
 
 

@@ -154,6 +154,15 @@ def test_terraformignore_keeps_a_file_that_a_for_expression_reads(tmp_path: Path
     assert packed(tmp_path, used | {".terraformignore": "*.json"}) == sorted(used)
 
 
+@pytest.mark.parametrize(
+    ("encoding", "cause"),
+    [("utf-16", "is in UTF-16"), ("utf-16-be", "is in UTF-16"), ("cp1252", "is not UTF-8")],
+)
+def test_terraformignore_in_another_encoding_is_rejected(tmp_path: Path, encoding: str, cause: str) -> None:
+    with pytest.raises(AuthoringError, match=f".terraformignore:1: The file {cause}"):
+        packed(tmp_path, {"clé.txt": "", ".terraformignore": "clé.txt\r\n".encode(encoding)})
+
+
 def test_large_ignore_file_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(AuthoringError, match="larger than 1 MiB"):
         packed(tmp_path, {"a": "", ".terraformignore": "#" * (MAX_IGNORE_FILE_BYTES + 1)})

@@ -11,7 +11,7 @@ from pathlib import Path
 from pathspec import GitIgnoreSpec
 
 from captf_controllers.authoring import AuthoringError
-from captf_controllers.authoring.reading.source import configuration_files, read_utf8
+from captf_controllers.authoring.reading.source import configuration_files, read_text, read_utf8
 
 IGNORE_FILE = ".terraformignore"
 MAX_IGNORE_FILE_BYTES = 1 << 20
@@ -35,7 +35,7 @@ class IgnoreFiles:
         """Return whether the files in these parent directories of a path ignore it. The nearest must come first.
 
         Raises:
-            AuthoringError: An ignore file is too large.
+            AuthoringError: An ignore file is too large, or a `.terraformignore` is not in UTF-8.
         """
         suffix = "/" if path.is_dir() else ""
         for directory in directories:
@@ -124,4 +124,6 @@ def _read_lines(file: Path) -> list[str]:
         return []
     if file.stat().st_size > MAX_IGNORE_FILE_BYTES:
         raise AuthoringError(f"{file} is larger than 1 MiB. Shorten it.")
-    return read_utf8(file).decode(errors="replace").splitlines()
+    # A misread pattern of this file would pack an excluded file. One of .gitignore would only omit a note.
+    text = read_text(file) if file.name == IGNORE_FILE else read_utf8(file).decode(errors="replace")
+    return text.splitlines()
