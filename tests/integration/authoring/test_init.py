@@ -47,7 +47,7 @@ output "health" { value = "of another shape" }
 @pytest.mark.parametrize("role", CONTRACT_INPUTS)
 def test_new_module_is_formatted_and_passes_the_strict_check(runtime: Runtime, role: str) -> None:
     assert captf_module(f"init --role {role} new").exit_code == 0
-    *notes, result = captf_module("check --strict new").output.splitlines()
+    *notes, result = captf_module("check --strict new").output.splitlines()[:-2]
     assert result == f"new: no errors as a {role} module"
     assert {note.split()[-1] for note in notes} == ({"[placeholder]"} if role == "machinepool" else set())
     runtime.run(Path("new"), Path("data"), "fmt", "-check")

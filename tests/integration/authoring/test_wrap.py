@@ -80,10 +80,16 @@ variable "tags" { type = map(string) }
         ("--connect 'name=1\ncount = 2'", "needs a Terraform expression"),
         ("--connect name=var.machine", "the wrapper has no variable machine."),
         ("--var-file old/bad.json", "bad.json:1: invalid JSON"),
+        (
+            "--var-file old/typo.yaml",
+            "these values: Name, size. Correct their names, or remove them. Is Name a",
+        ),
+        ("--connect name=each.key", "each exists only in a pool"),
+        ("--role machinepool --connect name=var.machine_name", "use each.key instead of var.machine_name"),
     ],
 )
 def test_invalid_option_writes_nothing(options: str, message: str) -> None:
-    write_files("old", {"main.tf": 'variable "name" {}', "bad.json": "{"})
+    write_files("old", {"main.tf": 'variable "name" {}', "bad.json": "{", "typo.yaml": "Name: a\nsize: 1"})
     assert message in captf_module(f"init --role machine --wrap old new {options}").stderr
     assert not Path("new").exists()
 
@@ -98,7 +104,9 @@ def test_values_are_saved_privately_with_the_precedence_of_terraform(
     files["terraform.tfvars"] = "\ufeffa = 1\r\nb = 1\r\ny = 0.00001\r\nundeclared = 1\r\n"
     for name, value in {"a": "0", "zones": '["x"]', "api_token": "hunter2"}.items():
         monkeypatch.setenv(f"TF_VAR_{name}", value)
-    assert "hunter2" not in wrap(files, "--var-file old/prod.json")
+    output = wrap(files, "--var-file old/prod.json")
+    assert "hunter2" not in output
+    assert re.search("terraform.tfvars: warning: .* for these values: undeclared", output)
     manifest = Path("new/.variables.yaml")
     expected = {"a": 1, "y": 0.00001, "zones": ["x"], "api_token": "hunter2"}
     assert read_values(manifest, runtime) == expected | dict(zip("bcde", order, strict=True))

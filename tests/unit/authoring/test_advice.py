@@ -21,6 +21,8 @@ NODES = f"{CONNECTED} --connect " + shlex.quote(
     'address = "ip=10.0.0.5/24", dynamic = "ip=dhcp" } }'
 )
 VARIABLES = 'variable "name" {}\nvariable "data" {}\n'
+DISKS = 'variable "data_disks_gib" {}\n'
+MEMBER = CONNECTED.replace("var.machine_name", "each.key")
 POSTCONDITION = "lifecycle {\npostcondition {\ncondition = %s\n}\n}"
 
 
@@ -50,12 +52,17 @@ def seed(version: str) -> str:
 
 
 def notes(files: dict[str, str], options: str = CONNECTED, role: str = "machine") -> dict[str, str]:
-    """Wrap and check the files. Return the message of each note by `line rule`, after comparing both commands."""
+    """Wrap and check the files. Return the message of each finding by `line rule`, after comparing both commands."""
     write_files("old", {"variables.tf": VARIABLES, **files})
     outputs = [captf_module(f"init --role {role} --wrap old new {options}"), captf_module("check new")]
-    assert [each.exit_code for each in outputs] == [0, 0], outputs[-1].output
+    has_error = ": error: " in outputs[0].stdout
+    assert [each.exit_code for each in outputs] == [0, has_error], outputs[-1].output
     by_init, by_check = (
-        sorted(re.findall(r"(?m)\.tf:(\d+): note: (.*) \[(?!placeholder|unknown-vm)(.*)\]$", each.stdout))
+        sorted(
+            re.findall(
+                r"(?m)\.tf:(\d+): (?:note|error): (.*) \[(?!placeholder|unknown-vm)(.*)\]$", each.stdout
+            )
+        )
         for each in outputs
     )
     assert by_init == by_check
@@ -84,6 +91,31 @@ def notes(files: dict[str, str], options: str = CONNECTED, role: str = "machine"
         (block("resource vsphere_folder f", 'path = "vms"'), ["1 shared-resource"]),
         (block("resource libvirt_network n", "name = var.name"), []),
         (block("resource hcloud_ssh_key k", "name = var.name", 'public_key = "a"'), ["1 shared-resource"]),
+        (block("resource hcloud_placement_group g", "name = var.name"), ["1 shared-resource"]),
+        (block("resource docker_image i", 'name = "node"'), ["1 shared-resource"]),
+        (block("resource docker_image i", 'name = "node"', "keep_locally = true"), []),
+        (block("resource openstack_blockstorage_volume_v3 v", "size = 10"), ["1 data-volume"]),
+        (block("resource openstack_blockstorage_volume_v3 v", "size = 10", 'image_id = "a"'), []),
+        (block("resource aws_ebs_volume v", "size = 10", "count = 0"), []),
+        (
+            block("resource aws_ebs_volume v", "for_each = var.data_disks_gib", "size = each.value") + DISKS,
+            [],
+        ),
+        (block("resource aws_instance v", "ebs_block_device {}", "user_data = var.data"), ["2 data-volume"]),
+        (
+            block(
+                "resource aws_instance v",
+                'dynamic "ebs_block_device" { for_each = var.data_disks_gib }',
+                "user_data = var.data",
+            )
+            + DISKS,
+            [],
+        ),
+        (block("resource nutanix_virtual_machine v", "disk_list {}"), ["1 user-data"]),
+        (
+            block("resource nutanix_virtual_machine v", "disk_list {}", "disk_list {}"),
+            ["1 user-data", "3 data-volume"],
+        ),
         (block("data vsphere_folder f", 'path = "vms"'), []),
         (block("resource libvirt_volume v", 'name = "disk"'), ["2 fixed-name"]),
         (block("resource libvirt_volume v", "name = var.disk") + block("variable disk"), ["2 fixed-name"]),
@@ -570,3 +602,114 @@ def test_provider_gets_a_note_if_it_depends_on_the_job_environment(text: str, ex
 def test_version_needs_the_form_that_its_variable_expects(text: str, fix: str) -> None:
     found = notes({"main.tf": text}, "--connect k8s=var.kubernetes_version", "cluster")
     assert [f"Pass {fix}" in message for message in found.values()] == ([True] if fix else [])
+
+
+@pytest.mark.parametrize(
+    ("text", "options", "expected"),
+    [
+        (server(), MEMBER, []),
+        (server(), MEMBER.replace("each.key", "var.captf_object.name"), ["2 fixed-name"]),
+        (server(), "--connect name=each.key", ["3 user-data"]),
+        (server("count = 2"), MEMBER, ["2 several-vms"]),
+        (block("resource hcloud_network n"), MEMBER, ["1 shared-resource"]),
+        (block("resource hcloud_volume v", "name = var.name", "size = 1"), MEMBER, ["1 data-volume"]),
+        (block("provider hcloud"), MEMBER, []),
+        (block("provider hcloud", 'endpoint = "a"'), MEMBER, ["1 repeated-provider"]),
+        (block("provider hcloud", 'endpoint = "a"') + server("count = 2"), "--no-pool-machines", []),
+    ],
+)
+def test_module_of_a_pool_member_gets_the_notes_of_a_machine(
+    text: str, options: str, expected: list[str]
+) -> None:
+    assert list(notes({"main.tf": text}, options, "machinepool")) == expected
+
+
+@pytest.mark.parametrize(
+    ("text", "options", "reported"),
+    [
+        (server("location = var.zone") + block("variable zone"), "", "null"),
+        (
+            server("location = var.zone") + block("variable zone"),
+            "--connect zone=var.failure_domain",
+            "var.failure_domain",
+        ),
+        (
+            server("location = var.failure_domain") + block("variable failure_domain"),
+            "",
+            "var.failure_domain",
+        ),
+        (server() + block("variable failure_domain"), "", "null"),
+    ],
+)
+def test_wrapper_reports_only_a_failure_domain_that_the_vm_gets(
+    text: str, options: str, reported: str
+) -> None:
+    assert notes({"main.tf": text}, f"{CONNECTED} {options}") == {}
+    outputs = Path("new/outputs.tf")
+    header = 'output "failure_domain" {\n  value = '
+    assert header + reported in outputs.read_text()
+
+    (wrong,) = {"null", "var.failure_domain"} - {reported}
+    outputs.write_text(outputs.read_text().replace(header + reported, header + wrong))
+    assert "[failure-domain]" in captf_module("check new").stdout
+
+
+def azure(roll: str, *lines: str) -> str:
+    feature = block("virtual_machine_scale_set", f"roll_instances_when_required = {roll}")
+    return block("provider azurerm", *lines, block("features", feature))
+
+
+def scale_set(*lines: str, kind: str = "linux") -> str:
+    return block(f"resource azurerm_{kind}_virtual_machine_scale_set nodes", *lines)
+
+
+ROLL = "features { virtual_machine_scale_set { roll_instances_when_required = false } }"
+
+
+@pytest.mark.parametrize(
+    ("text", "setting"),
+    [
+        (scale_set(), ROLL),
+        (scale_set(kind="windows") + azure("true"), ROLL),
+        (scale_set() + azure("var.name"), ROLL),
+        (scale_set() + azure("false", 'alias = "dns"'), ROLL),
+        (scale_set() + azure("false") + azure("true", 'alias = "dns"'), ""),
+        (scale_set("provider = azurerm.east") + azure("false", 'alias = "east"'), ""),
+        (block("module m", 'source = "./m"') + azure("false"), ""),
+        (
+            block("module m", 'source = "./m"', "providers = { azurerm = azurerm.east }") + azure("false"),
+            ROLL,
+        ),
+        (scale_set('upgrade_mode = "Manual"', kind="orchestrated"), ""),
+        (scale_set('upgrade_mode = "Rolling"') + azure("false"), 'upgrade_mode = "Manual"'),
+    ],
+)
+def test_scale_set_that_rolls_its_members_fails_the_check(text: str, setting: str) -> None:
+    found = notes({"main.tf": text, "m/main.tf": scale_set()}, "--no-pool-machines", "machinepool")
+    assert [setting in message for message in found.values()] == ([True] if setting else [])
+    assert captf_module("check new").exit_code == bool(setting)
+
+
+@pytest.mark.parametrize(
+    ("constraint", "locked", "is_unsafe"),
+    [
+        ("~> 0.111.1", "", True),
+        ("0.99.0", "", True),
+        (">= 0.60, < 0.124", "", True),
+        ("~> 0.60", "0.123.1", True),
+        ("~> 0.60", "0.124.0", False),
+        ("~> 0.60", "", False),
+        (">= 0.60, <= 0.124", "", False),
+        ("~> 0.124.0", "", False),
+    ],
+)
+def test_proxmox_provider_that_can_lose_a_vm_gets_a_note(
+    constraint: str, locked: str, is_unsafe: bool
+) -> None:
+    required = block("terraform", block("required_providers", f'proxmox = {{ version = "{constraint}" }}'))
+    files = {"main.tf": block("resource proxmox_virtual_environment_vm vm") + required}
+    if locked:
+        files[".terraform.lock.hcl"] = block(
+            "provider registry.terraform.io/bpg/proxmox", f'version = "{locked}"'
+        )
+    assert list(notes(files, "", "cluster")) == ["1 provider-version"] * is_unsafe

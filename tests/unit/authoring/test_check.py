@@ -24,7 +24,8 @@ LOCAL_EXEC = 'resource "terraform_data" "a" {\n%s\nprovisioner "local-exec" { co
 
 def check(directory: Path, options: str = "") -> tuple[int, list[str]]:
     result = captf_module(f"check {shlex.quote(str(directory))} {options}")
-    return result.exit_code, (result.stdout + result.stderr).replace(f"{directory}/", "").splitlines()
+    report = (result.stdout + result.stderr).partition("The check does not validate")[0]
+    return result.exit_code, report.replace(f"{directory}/", "").splitlines()
 
 
 def findings(directory: Path, files: dict[str, str | bytes], options: str = "") -> list[str]:
@@ -38,6 +39,13 @@ def findings(directory: Path, files: dict[str, str | bytes], options: str = "") 
         f"{each['file'].removeprefix(f'{directory}/')}:{each['line']} {each['severity']} {each['rule']}"
         for each in report["findings"]
     ]
+
+
+def test_passed_check_names_the_command_that_validates(tmp_path: Path) -> None:
+    module = write_files(tmp_path / "my module", {"main.tf": MACHINE + "locals { a = var.undeclared }"})
+    output = captf_module(f"check '{module}'").stdout
+    assert "The check does not validate the configuration" in output
+    assert output.endswith(f"terraform '-chdir={module}' validate\n")
 
 
 def line_of(text: str, part: str) -> int:

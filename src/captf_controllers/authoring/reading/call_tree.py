@@ -39,6 +39,19 @@ class Scope:
             for block in resource_type.find("*"):
                 yield f"{resource_type.name}.{block.name}", resource_type.name, block
 
+    def enclosing_blocks(self, block: Node) -> Iterator[tuple[Scope, Node]]:
+        """Yield a block of this module, and the module calls that lead to it."""
+        scope = self
+        yield scope, block
+        while scope.calls:
+            scope, block = scope.calls[0]
+            yield scope, block
+
+    def is_disabled(self, block: Node) -> bool:
+        """Return whether a block, or a module call that leads to it, has a `count` of 0 by default."""
+        counts = ((each, outer.get("count")) for each, outer in self.enclosing_blocks(block))
+        return any(count and each.resolve(count)[1].text == "0" for each, count in counts)
+
     def argument(self, reference: str) -> tuple[Scope, Node] | None:
         """Return the caller and the expression that it passes for a reference such as `var.name`, if it passes one."""
         if self.calls and reference.startswith("var."):

@@ -1,4 +1,4 @@
-"""The file of a machine module that builds cloud-init's metadata and network configuration from the inputs."""
+"""The file of a module that builds cloud-init's metadata and network configuration from the inputs."""
 
 from __future__ import annotations
 
@@ -89,6 +89,17 @@ locals {
   ]
 }
 """
+_MEMBER_LOCALS = """\
+locals {
+  cloud_init_metadata = {
+    for name, member in var.captf_members : name => yamlencode({
+      instance-id        = name
+      local-hostname     = name
+      kubernetes_version = member.kubernetes_version == null ? "" : member.kubernetes_version
+    })
+  }
+}
+"""
 
 
 def cloud_init_file(declared: Collection[str] = (), interfaces: str = "0") -> str:
@@ -104,3 +115,9 @@ def cloud_init_file(declared: Collection[str] = (), interfaces: str = "0") -> st
         tolerant = "try(compact(flatten([var.name_servers])), [])"
         return format_file(_COMMENT, [values.replace("var.name_servers", tolerant)])
     return format_file(_COMMENT, [_NAME_SERVERS, values])
+
+
+def member_cloud_init_file() -> str:
+    """Return the text of `cloud-init.tf` for a pool that calls a module for each member."""
+    comment = "Pass local.cloud_init_metadata[each.key] to the VM, next to its user data. Members use DHCP."
+    return format_file(comment, [_MEMBER_LOCALS])

@@ -11,10 +11,17 @@ from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.building.contents import MANIFEST_FILE
 from captf_controllers.authoring.checking.check import input_type
-from captf_controllers.authoring.checking.provider_ids import HOST_NAME_PROVIDER_ID, PLACEHOLDER_ID_PREFIX
+from captf_controllers.authoring.checking.provider_ids import (
+    HOST_NAME_PROVIDER_ID,
+    MEMBER_PROVIDER_ID,
+    PLACEHOLDER_ID_PREFIX,
+)
 from captf_controllers.authoring.formatting import format_block, format_file
-from captf_controllers.authoring.reading.syntax import Node
-from captf_controllers.authoring.scaffolding.cloud_init import CLOUD_INIT_FILE, cloud_init_file
+from captf_controllers.authoring.scaffolding.cloud_init import (
+    CLOUD_INIT_FILE,
+    cloud_init_file,
+    member_cloud_init_file,
+)
 from captf_controllers.authoring.wrapping.wrapper import Draft, WrapOptions, draft_wrapper
 from captf_controllers.contract.inputs import (
     ADDRESSES_INPUT,
@@ -77,7 +84,7 @@ _OUTPUTS: Mapping[Role, Mapping[str, tuple[str, str]]] = {
         ),
         "failure_domains": ('The zones for machines, such as [{ name = "zone-a" }].', "[]"),
         "exports": (
-            "Machine and pool modules receive this as var.captf_cluster_outputs. Export no secrets.",
+            "Machines and pools receive this as var.captf_cluster_outputs. Mark each secret with sensitive().",
             "{}",
         ),
         "health": _HEALTH,
@@ -91,7 +98,10 @@ _OUTPUTS: Mapping[Role, Mapping[str, tuple[str, str]]] = {
             "The addresses of the instance. Add those that it does not get from spec.addressesFromPools.",
             f'[for each in var.{ADDRESSES_INPUT} : {{ type = "InternalIP", address = each.address }}]',
         ),
-        "failure_domain": ("The zone of the instance.", "var.failure_domain"),
+        "failure_domain": (
+            "The zone of the instance. Output null unless the instance gets var.failure_domain.",
+            "var.failure_domain",
+        ),
         "interruptible": ("Whether this is a spot instance.", "false"),
         "health": _HEALTH,
     },
@@ -126,6 +136,11 @@ _MEMBER_OUTPUTS: Mapping[str, tuple[str, str]] = {
         f'[for name, vm in terraform_data.vm : {{ member = name, provider_id = {_ID}/${{name}}" }} if vm.id != ""]',
     ),
 }
+_NO_FAILURE_DOMAIN = (
+    "The zone of the instance. Output var.failure_domain once the instance gets it.",
+    "null",
+)
+_WRAPPED_MEMBERS = "terraform_data.members.output"
 
 
 def init_module(
@@ -135,7 +150,7 @@ def init_module(
 
     Args:
         pool_machines: Whether to write a pool module for `spec.machinePoolMachines`. By default, every pool module is
-            one, unless it wraps another module.
+            one, unless it wraps a module that gets the size of the pool.
 
     Raises:
         AuthoringError: The directory is not empty, or the wrapped module cannot be read.
@@ -144,26 +159,29 @@ def init_module(
         raise AuthoringError(
             f"{directory} is not empty. Specify a new directory, or delete this one if you have not edited it."
         )
-    can_have_machines = role == "machinepool" and wrap is None
-    if pool_machines is None:
-        pool_machines = can_have_machines
-    if pool_machines and not can_have_machines:
-        raise AuthoringError("--pool-machines needs --role machinepool and cannot be combined with --wrap.")
-    if pool_machines:
-        draft = Draft({"main.tf": _MEMBER_PLACEHOLDER})
-        draft.notes.append("Each TerraformMachinePool with this module needs spec.machinePoolMachines: true.")
-    elif wrap is None:
+    if pool_machines and role != "machinepool":
+        raise AuthoringError("--pool-machines needs --role machinepool.")
+    if wrap is not None:
+        draft = draft_wrapper(directory, role, _inputs(role), wrap, per_member=pool_machines)
+    elif role == "machinepool" and pool_machines is not False:
+        draft = Draft({"main.tf": _MEMBER_PLACEHOLDER}, has_members=True)
+    else:
         main = _PLACEHOLDER + (_BOOTSTRAP_PLACEHOLDER if "bootstrap_data" in CONTRACT_INPUTS[role] else "")
         main += _NAME_PLACEHOLDER if role == "machine" else ""
         draft = Draft({"main.tf": main})
-    else:
-        draft = draft_wrapper(directory, role, _inputs(role), wrap)
+    if draft.has_members:
+        draft.notes.append("Each TerraformMachinePool with this module needs spec.machinePoolMachines: true.")
+    if draft.has_members and wrap is not None:
+        draft.files[CLOUD_INIT_FILE] = member_cloud_init_file()
+        draft.notes.append(
+            "  It calls the wrapped module once for each member. For a scaling group, use --no-pool-machines."
+        )
     if role == "machine":
         draft.files[CLOUD_INIT_FILE] = cloud_init_file(
             _DECLARATION.findall(draft.files.get("variables.tf", ""))
         )
-    draft.files["contract.tf"] = _contract(role, pool_machines=pool_machines)
-    draft.files["outputs.tf"] = _outputs(role, draft.outputs, pool_machines=pool_machines)
+    draft.files["contract.tf"] = _contract(role, pool_machines=draft.has_members)
+    draft.files["outputs.tf"] = _outputs(role, draft, is_wrapper=wrap is not None)
     _write(directory, draft)
     created = sorted([*draft.files, *map(str, draft.links)])
     lines = [f"Created {directory / name}" for name in created] + draft.notes
@@ -172,6 +190,10 @@ def init_module(
             f"To change what a variable receives, edit the module call in {directory / 'main.tf'}.\n"
             f"  Or delete {directory}, and run init again with --connect or --no-connect."
         )
+        if not draft.has_members:
+            lines.append(
+                "To keep existing resources, import their state with: captf state push --to-module module.this"
+            )
     return lines
 
 
@@ -208,19 +230,54 @@ def _contract(role: Role, *, pool_machines: bool) -> str:
     return format_file(f"The inputs that CAPTF passes to a {role} module.", blocks)
 
 
-def _outputs(role: Role, wrapped: Mapping[str, Node], *, pool_machines: bool) -> str:
+def _wrapped_member_outputs(*, has_failure_domain: bool) -> Mapping[str, tuple[str, str]]:
+    attributes = {"member": "name", "provider_id": MEMBER_PROVIDER_ID}
+    attributes["kubernetes_version"] = "member.kubernetes_version"
+    attributes |= {"failure_domain": "member.failure_domain"} if has_failure_domain else {}
+    instance = ", ".join(f"{name} = {value}" for name, value in attributes.items())
+    return {
+        "provider_id_list": (
+            "The spec.providerID of each Node. Its host name must be the member's name, and its kubelet needs the\n"
+            "# argument provider-id: captf://{{ v1.local_hostname }}, as in the flavor vms.",
+            f"[for name in keys({_WRAPPED_MEMBERS}) : {MEMBER_PROVIDER_ID}]",
+        ),
+        "replicas": ("The number of members that were created.", f"length({_WRAPPED_MEMBERS})"),
+        "instances": (
+            "One entry for each member that was created. A MachineHealthCheck replaces one whose VM is lost.",
+            f"[for name, member in {_WRAPPED_MEMBERS} : {{ {instance} }}]",
+        ),
+    }
+
+
+def _contract_outputs(role: Role, draft: Draft, *, is_wrapper: bool) -> Mapping[str, tuple[str, str]]:
+    """Return the comment and the value of each output that the role requires."""
+    outputs = dict(_OUTPUTS[role])
+    if draft.has_members and is_wrapper:
+        outputs |= _wrapped_member_outputs(has_failure_domain=draft.has_failure_domain)
+    elif draft.has_members:
+        outputs |= _MEMBER_OUTPUTS
+    elif not draft.has_failure_domain:
+        outputs["failure_domain"] = _NO_FAILURE_DOMAIN
+    return outputs
+
+
+def _outputs(role: Role, draft: Draft, *, is_wrapper: bool) -> str:
     passed = {
         name: block
-        for name, block in wrapped.items()
+        for name, block in draft.outputs.items()
         if not name.startswith(RESERVED_PREFIX) and not block.is_true("ephemeral")
     }
     blocks = []
-    for name, (comment, value) in {**_OUTPUTS[role], **(_MEMBER_OUTPUTS if pool_machines else {})}.items():
+    call = "module.this[name]" if draft.has_members else "module.this"
+    for name, (comment, value) in _contract_outputs(role, draft, is_wrapper=is_wrapper).items():
         if passed.pop(name, None):
-            comment += f" The wrapped module has module.this.{name}."
+            comment += f" The wrapped module has {call}.{name}."
         blocks.append(f"# {comment}\n" + format_block(f'output "{name}"', {"value": value}))
     for name, block in passed.items():
         sensitive = {"sensitive": "true"} if block.is_true("sensitive") else {}
-        blocks.append(format_block(f'output "{name}"', {"value": f"module.this.{name}", **sensitive}))
+        value = f"{call}.{name}"
+        if draft.has_members:
+            value = f"{{ for name, member in module.this : name => member.{name} }}"
+        blocks.append(format_block(f'output "{name}"', {"value": value, **sensitive}))
     others = " spec.outputs can copy the other outputs to a Secret or ConfigMap." if passed else ""
     return format_file(f"The outputs that CAPTF reads from every {role} module.{others}", blocks)

@@ -13,13 +13,21 @@ from captf_controllers.authoring.checking.kubernetes_version import VERSION_INPU
 from captf_controllers.authoring.formatting import source_text
 from captf_controllers.authoring.reading.constraints import parse_type
 from captf_controllers.authoring.reading.source import Module, references
-from captf_controllers.authoring.reading.syntax import parse_native
+from captf_controllers.authoring.reading.syntax import Node, parse_native
 from captf_controllers.authoring.wrapping.tags import why_no_tags_can_be_added
-from captf_controllers.contract.inputs import InputVariable
+from captf_controllers.contract.inputs import CONTRACT_INPUTS, InputVariable
 from captf_controllers.contract.variables import variable_name_problem
 
 # Azure and OpenStack forbid a slash in the name of a tag, and Google Cloud and OCI also forbid a dot.
 _PORTABLE_TAGS = '{ for name, value in var.captf_tags : replace(name, "/[./]/", "_") => value }'
+#: The inputs of a machine that a pool has for each member, and their expressions in the call for that member.
+MEMBER_VALUES = {
+    "machine_name": "each.key",
+    "failure_domain": "each.value.failure_domain",
+    "kubernetes_version": "each.value.kubernetes_version",
+}
+# The inputs with which a module creates a whole pool.
+_SIZE_INPUTS = frozenset({"replicas", "autoscaling", "captf_members"})
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -31,12 +39,14 @@ class Choices:
         declined: The variables of `--no-connect`.
         assigned: The variables that have a value in a variable file or the environment.
         secret: Those of them whose value is passed in a Secret.
+        per_member: Whether the wrapper is a pool that calls the module once for each member.
     """
 
     connected: Mapping[str, str]
     declined: Collection[str]
     assigned: Collection[str]
     secret: Collection[str]
+    per_member: bool
 
 
 @dataclass
@@ -54,6 +64,13 @@ class Connections:
     notes: list[str] = field(default_factory=list)
 
 
+def takes_pool_size(module: Module, connected: Mapping[str, str], left_to_users: Collection[str]) -> bool:
+    """Return whether a module would get the size of the pool, which shows that it creates all members itself."""
+    by_name = module.variables.keys() - connected.keys() - set(left_to_users)
+    used = {name for expression in connected.values() for name in _variables_in(_parse(expression)[0])}
+    return not _SIZE_INPUTS.isdisjoint(by_name | used)
+
+
 def connect(
     modules: Sequence[Module], role: Role, inputs: Mapping[str, InputVariable], choices: Choices
 ) -> Connections:
@@ -69,13 +86,22 @@ def connect(
     _check_names(module, choices)
     result = Connections()
     for name, block in module.variables.items():
-        blocker = _blocker(module, role, name, choices) if name in inputs else "its name is reserved"
+        is_of_member = choices.per_member and name in MEMBER_VALUES
+        if is_of_member:
+            blocker = _blocker(module, "machine", name, choices)
+        elif choices.per_member and name in _SIZE_INPUTS:
+            blocker = "each call creates one member"
+        else:
+            blocker = _blocker(module, role, name, choices) if name in inputs else "its name is reserved"
         note = ""
         if name in choices.connected:
             argument = choices.connected[name]
             note = f"Connected {name} = {argument}"
+        elif not blocker and is_of_member:
+            nullable = CONTRACT_INPUTS["machine"][name].nullable
+            argument, note = _connect_input(module, name, MEMBER_VALUES[name], nullable=nullable)
         elif not blocker:
-            argument, note = _connect_input(module, name, nullable=inputs[name].nullable)
+            argument, note = _connect_input(module, name, f"var.{name}", nullable=inputs[name].nullable)
         else:
             exposed = result.exposed[name] = _user_name(module, role, name)
             argument = f"var.{exposed}"
@@ -89,14 +115,14 @@ def connect(
         result.arguments[name] = argument
         result.notes += [note] if note else []
     for name, expression in choices.connected.items():
-        _check_expression(name, expression, [*inputs, *result.exposed.values()])
+        _check_expression(name, expression, [*inputs, *result.exposed.values()], has_each=choices.per_member)
     return result
 
 
-def _connect_input(module: Module, name: str, *, nullable: bool) -> tuple[str, str]:
+def _connect_input(module: Module, name: str, source: str, *, nullable: bool) -> tuple[str, str]:
     """Return the expression that passes an input to the variable of the same name, and the note that reports it."""
-    source = f"var.{name}"
-    value = converted_version(module, name) if source == VERSION_INPUT else source
+    is_version = f"var.{name}" == VERSION_INPUT
+    value = converted_version(module, name).replace(VERSION_INPUT, source) if is_version else source
     default = module.variables[name].get("default")
     argument = value
     if nullable and default and default.kind != "null":  # Passing null does not select a variable's default.
@@ -106,7 +132,7 @@ def _connect_input(module: Module, name: str, *, nullable: bool) -> tuple[str, s
     caveats = ["Only the name and type were compared."]
     if nullable:
         caveats.append("The input may be null.")
-    if value == VERSION_INPUT:
+    if is_version and value == source:
         caveats.append('It has the form "v1.34.1".')
     return argument, f"Connected {name} = {value}\n  {' '.join(caveats)} {_decline(name)}"
 
@@ -161,15 +187,31 @@ def _check_names(module: Module, choices: Choices) -> None:
         raise AuthoringError(f"{min(both)} is in both --connect and --no-connect. Remove one of them.")
 
 
-def _check_expression(name: str, expression: str, available: Collection[str]) -> None:
-    body, error_line = parse_native(f"x = {expression}\n".encode(errors="replace"), Path())
+def _parse(expression: str) -> tuple[Node, int | None]:
+    return parse_native(f"x = {expression}\n".encode(errors="replace"), Path())
+
+
+def _variables_in(node: Node) -> set[str]:
+    return {each.removeprefix("var.") for each in references(node) if each.startswith("var.")}
+
+
+def _check_expression(name: str, expression: str, available: Collection[str], *, has_each: bool) -> None:
+    body, error_line = _parse(expression)
     is_valid = error_line is None and len(body.parts) == 1
     if not is_valid or (body.parts[0].kind == "reference" and "." not in body.parts[0].text):
         raise AuthoringError(
             f"--connect {name} needs a Terraform expression, such as var.captf_cluster.name or '\"text\"'."
         )
-    used = {each.removeprefix("var.") for each in references(body) if each.startswith("var.")}
-    if unknown := used.difference(available):
+    if not has_each and references(body) & {"each.key", "each.value"}:
+        raise AuthoringError(
+            f"--connect {name}: each exists only in a pool that calls the module for each member. "
+            "Specify --role machinepool --pool-machines."
+        )
+    if unknown := _variables_in(body).difference(available):
+        if has_each and (member_value := MEMBER_VALUES.get(min(unknown))):
+            raise AuthoringError(
+                f"--connect {name}: in a pool, use {member_value} instead of var.{min(unknown)}."
+            )
         raise AuthoringError(
             f"--connect {name}: the wrapper has no variable {min(unknown)}. Its variables are: {', '.join(available)}."
         )

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Collection, Mapping, Sequence
+from difflib import get_close_matches
 from pathlib import Path
 
 import yaml
 
 from captf_controllers.api import labels
+from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.reading.constraints import parse_type
 from captf_controllers.authoring.reading.source import Module
 from captf_controllers.authoring.runtime import Runtime
@@ -28,16 +31,31 @@ def automatic_files(directory: Path) -> list[Path]:
 
 
 def load_values(
-    module: Module, environ: Mapping[str, str], files: Sequence[Path], runtime: Runtime
-) -> Object:
+    module: Module,
+    environ: Mapping[str, str],
+    automatic: Sequence[Path],
+    named: Sequence[Path],
+    runtime: Runtime,
+) -> tuple[Object, list[str]]:
     """Return the values that Terraform takes for the module's variables from the environment, and then from the files.
 
+    Args:
+        automatic: The files that Terraform loads by itself. The second result has a warning for each of these that
+            sets an undeclared variable.
+        named: The files of `--var-file`.
+
     Raises:
-        AuthoringError: A file or an environment variable is malformed.
+        AuthoringError: A file or an environment variable is malformed, or a named file sets an undeclared variable.
     """
     values: Object = {}
-    for file in files:
-        values |= read_values(file, runtime)
+    warnings = []
+    for file in (*automatic, *named):
+        in_file = read_values(file, runtime)
+        values |= in_file
+        if problem := _undeclared_variables(module, in_file):
+            if file in named:
+                raise AuthoringError(f"{file}: {problem}")
+            warnings.append(f"{os.path.relpath(file)}: warning: {problem}")
     for name, block in module.variables.items():
         if name in values or (text := environ.get(f"TF_VAR_{name}")) is None:
             continue
@@ -46,7 +64,20 @@ def load_values(
             values |= evaluate_tfvars(f"TF_VAR_{name}", f"{name} = {text}\n", runtime)
         else:
             values[name] = text
-    return {name: values[name] for name in module.variables if name in values}
+    return {name: values[name] for name in module.variables if name in values}, warnings
+
+
+def _undeclared_variables(module: Module, values: Object) -> str:
+    """Return a message that names the values for which the module has no variable, or "" if there are none."""
+    unknown = sorted(map(str, values.keys() - module.variables.keys()))
+    if not unknown:
+        return ""
+    similar = get_close_matches(unknown[0].lower(), module.variables, 1, 0.8)
+    question = f" Is {unknown[0]} a misspelling of {similar[0]}?" if similar else ""
+    return (
+        f"The wrapped module declares no variable for these values: {', '.join(unknown)}. "
+        f"Correct their names, or remove them.{question}"
+    )
 
 
 def secret_names(module: Module, values: Object) -> set[str]:

@@ -12,6 +12,7 @@ from textwrap import indent
 from captf_controllers.api.kinds import Role
 from captf_controllers.authoring import AuthoringError
 from captf_controllers.authoring.building.contents import MANIFEST_FILE
+from captf_controllers.authoring.checking.failure_domain import uses_failure_domain
 from captf_controllers.authoring.checking.lock_file import LOCK_FILE, locked_versions
 from captf_controllers.authoring.checking.provider_secrets import provider_secrets
 from captf_controllers.authoring.formatting import format_block, format_file, quoted, source_text
@@ -20,15 +21,23 @@ from captf_controllers.authoring.reading.source import Module, read_utf8
 from captf_controllers.authoring.reading.syntax import Node
 from captf_controllers.authoring.runtime import Runtime
 from captf_controllers.authoring.wrapping.configuration import Configuration, open_configuration
-from captf_controllers.authoring.wrapping.connections import Choices, connect
+from captf_controllers.authoring.wrapping.connections import MEMBER_VALUES, Choices, connect, takes_pool_size
 from captf_controllers.authoring.wrapping.differences import differences
 from captf_controllers.authoring.wrapping.edits import needed_edits, wrapper_scopes
 from captf_controllers.authoring.wrapping.values import automatic_files, load_values, manifest, secret_names
-from captf_controllers.contract.inputs import InputVariable
+from captf_controllers.contract.inputs import MEMBERS_INPUT, InputVariable
 from captf_controllers.runner.terraform.working_files import MARKER_FILE
 from captf_runtime.objects import Object
 
 _COPIED_ARGUMENTS = ("description", "type", "default", "sensitive", "nullable", "ephemeral")
+_CREATED_MEMBERS = f"""
+# The outputs list the members from this resource, which changes only after their creation has succeeded. Terraform
+# stores any other value even after a failure, and CAPTF would then publish the provider ID of a VM that does not work.
+resource "terraform_data" "members" {{
+  input      = var.{MEMBERS_INPUT}
+  depends_on = [module.this]
+}}
+"""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -52,18 +61,31 @@ class Draft:
         links: The target of each symbolic link.
         outputs: The output blocks of the wrapped module.
         notes: The lines to show to the user.
+        has_members: Whether it is a pool whose members have Machines.
+        has_failure_domain: Whether its VMs get the failure domain that Cluster API requests.
     """
 
     files: dict[str, str] = field(default_factory=dict)
     links: dict[Path, Path] = field(default_factory=dict)
     outputs: Mapping[str, Node] = field(default_factory=dict)
     notes: list[str] = field(default_factory=list)
+    has_members: bool = False
+    has_failure_domain: bool = True
 
 
 def draft_wrapper(
-    directory: Path, role: Role, inputs: Mapping[str, InputVariable], options: WrapOptions
+    directory: Path,
+    role: Role,
+    inputs: Mapping[str, InputVariable],
+    options: WrapOptions,
+    *,
+    per_member: bool | None,
 ) -> Draft:
     """Return the wrapper that belongs in `directory`, without its contract inputs and outputs.
+
+    Args:
+        per_member: Whether a pool calls the module once for each member. By default it does, unless the module gets
+            the size of the pool.
 
     Raises:
         AuthoringError: The configuration or its variable files cannot be read, or an option is invalid.
@@ -77,23 +99,41 @@ def draft_wrapper(
         values, notes = _values(configuration, options, runtime)
         of_providers = [name for name in provider_secrets(call_tree(configuration.modules)) if name in values]
         secret = secret_names(module, values) | set(of_providers)
+        if per_member is None:
+            is_group = takes_pool_size(module, options.connected, [*options.declined, *values])
+            per_member = role == "machinepool" and not is_group
         choices = Choices(
-            connected=options.connected, declined=options.declined, assigned=values, secret=secret
+            connected=options.connected,
+            declined=options.declined,
+            assigned=values,
+            secret=secret,
+            per_member=per_member,
         )
         connections = connect(configuration.modules, role, inputs, choices)
         names = connections.exposed
         call = {name: quoted(value) for name, value in configuration.call.items()}
+        call |= {"for_each": f"var.{MEMBERS_INPUT}"} if per_member else {}
+        main = format_block('module "this"', call, _passed_providers(module), connections.arguments)
         files = {
-            "main.tf": format_block('module "this"', call, _passed_providers(module), connections.arguments),
+            "main.tf": main + (_CREATED_MEMBERS if per_member else ""),
             "variables.tf": _variables(module, names, values),
         }
-        draft = Draft(files, dict(configuration.links), module.outputs, connections.notes + notes)
+        draft = Draft(files, dict(configuration.links), module.outputs, connections.notes + notes, per_member)
         if providers := _providers(configuration.modules):
             files["providers.tf"] = providers
         renamed = {names[name]: value for name, value in values.items()}
         # The wrapper passes the wrapped module's outputs on.
         outputs = "".join(f'output "{name}" {{}}\n' for name in module.outputs)
         scopes = wrapper_scopes(directory, {**files, "outputs.tf": outputs}, renamed, configuration)
+        if per_member or role == "machine":
+            source = MEMBER_VALUES["failure_domain"] if per_member else "var.failure_domain"
+            # All values of a member have one origin, so the call itself shows whether it passes the zone.
+            draft.has_failure_domain = source in main if per_member else uses_failure_domain(scopes)
+            if not draft.has_failure_domain:
+                draft.notes.append(
+                    "The VM does not get the requested failure_domain, so the outputs report none.\n"
+                    f"  If your machines have failure domains, add --connect 'VARIABLE={source}'."
+                )
         if values:
             files[MANIFEST_FILE] = manifest(
                 directory, renamed, {names[name] for name in secret}, [names[name] for name in of_providers]
@@ -140,18 +180,20 @@ def _values(
     """Return the values of the variables that are not connected, and notes about values that were not read."""
     module = configuration.modules[0]
     is_root = configuration.location is not None
-    files = [*(automatic_files(module.directory) if is_root else ()), *options.variable_files]
+    automatic = automatic_files(module.directory) if is_root else []
+    named = options.variable_files
+    if runtime is None and named:
+        raise AuthoringError("Install terraform or tofu to read --var-file, or specify one with --runtime.")
     if runtime is None:
         return {}, [
             "Did not read variable files or TF_VAR_*. To keep their values, install terraform or tofu first."
         ]
-    values = load_values(module, os.environ if is_root else {}, files, runtime)
-    notes = []
-    others = {*module.directory.glob("*.tfvars*"), *module.directory.glob("*/*.tfvars*")} - set(files)
+    values, notes = load_values(module, os.environ if is_root else {}, automatic, named, runtime)
+    others = {*module.directory.glob("*.tfvars*"), *module.directory.glob("*/*.tfvars*")} - set(automatic)
     unread = sorted(
         str(file.relative_to(module.directory)) for file in others if file.suffix in (".tfvars", ".json")
     )
-    if unread and is_root and not options.variable_files:
+    if unread and is_root and not named:
         notes.append(
             f"Did not read {', '.join(unread)}. If you apply with -var-file, specify it with --var-file."
         )
