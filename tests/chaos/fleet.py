@@ -20,6 +20,7 @@ from tests.chaos.cloud_environment import MACHINE_FINALIZER, infrastructure_of, 
 from tests.chaos.invariants import conditions_of
 from tests.chaos.simulated_module import TYPE_WITH_MAC
 from tests.chaos.simulated_runner import pod_name
+from tests.support import pull_errors
 from tests.support.environment import IDENTITY, OPERATOR, TEAM
 
 from captf_controllers.api import labels, names
@@ -289,7 +290,9 @@ class Fleet:
         elif env.peek(POD, pod_name(job)) is None:
             pod = env.start_pod(job, phase="Pending")
             (source,) = pod["status"]["containerStatuses"]
-            waiting = {"containerStatuses": [source | {"state": {"waiting": {"reason": "ErrImagePull"}}}]}
+            response = pull_errors.RATE_LIMITED if self.registry_down else pull_errors.NOT_FOUND
+            state = {"waiting": pull_errors.waiting("ErrImagePull", view_job(job).image, response)}
+            waiting = {"containerStatuses": [source | {"state": state}]}
             env.client.patch(POD, name_of(pod), {"status": waiting}, TEAM, subresource="status")
             env.client.patch(JOB, name_of(job), {"status": {"ready": 0}}, TEAM, subresource="status")
 

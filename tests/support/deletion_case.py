@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Any
 
+from tests.support import pull_errors
 from tests.support.environment import FOREIGN_FINALIZER, KINDS, TEAM, Harness, Outcome
 
 from captf_controllers.api import labels, names
@@ -120,12 +121,22 @@ class Case:
         """End the running Job with this outcome."""
         self.harness.finish_job(self.job(), outcome, **more)
 
-    def block_pod(self, reason: str = "ImagePullBackOff", *conditions: Object, seconds: float = 10) -> str:
-        """Make the Job's pod wait with this reason for ``seconds``, and return the pod's name."""
+    def block_pod(
+        self,
+        reason: str = "ImagePullBackOff",
+        *conditions: Object,
+        seconds: float = 10,
+        response: str = pull_errors.NOT_FOUND,
+    ) -> str:
+        """Make the Job's pod wait with this reason for ``seconds``, and return the pod's name.
+
+        ``response`` is the registry's part of a pull error.
+        """
         job, client = self.job(), self.harness.client
         pod = self.harness.start_pod(job, phase="Pending")
         self.harness.record_progress(job)
-        source = pod["status"]["containerStatuses"][0] | {"state": {"waiting": {"reason": reason}}}
+        waiting = pull_errors.waiting(reason, image_of(job), response)
+        source = pod["status"]["containerStatuses"][0] | {"state": {"waiting": waiting}}
         status = {"containerStatuses": [source], "conditions": list(conditions)}
         client.patch(POD, name_of(pod), {"status": status}, TEAM, subresource="status")
         client.patch(JOB, name_of(job), {"status": {"ready": 0}}, TEAM, subresource="status")

@@ -17,6 +17,7 @@ from typing import Final
 from captf_controllers.api.workspace import WorkspaceStatus
 from captf_controllers.jobs.history import History
 from captf_controllers.jobs.operations import BACKGROUND
+from captf_controllers.jobs.pull_errors import reports_missing_image
 from captf_controllers.jobs.views import SOURCE_CONTAINER, JobView, PodFacts
 
 #: How long a Job may fail to pull its image before a fallback image is tried.
@@ -32,18 +33,21 @@ FALLBACK_NOTE: Final = (
 
 
 def needs_fallback(job: JobView, pods: Sequence[PodFacts], now: datetime, *, failed_before: bool) -> bool:
-    """Return whether the Job has failed to pull its module image for long enough, and another image can replace it.
+    """Return whether the registry has lacked the Job's module image for long enough, and another image can replace it.
+
+    Any other error, such as a rate limit or a rejected signature, is no reason to run other code.
 
     Args:
-        failed_before: whether the ledger lists the pinned digest as unpullable. A check then gives up at the first
-            error, because a new machine waits only two minutes for the check that tests its credentials.
+        failed_before: whether the ledger lists the pinned digest as unpullable. A check then gives up
+            at once, because a new machine waits only two minutes for the check that tests its credentials.
     """
     if not job.fallback_images:
         return False
     is_retry = failed_before and job.op in BACKGROUND
     if not is_retry and now - job.created < _PULL_TIMEOUT:
         return False
-    return any(pod.pull_failure and pod.pull_failure.name == SOURCE_CONTAINER for pod in pods)
+    failures = filter(None, (pod.pull_failure for pod in pods))
+    return any(one.name == SOURCE_CONTAINER and reports_missing_image(one.message) for one in failures)
 
 
 def is_retry_due(jobs: History, status: WorkspaceStatus, now: datetime) -> bool:

@@ -257,10 +257,16 @@ class PodWorker(threading.Thread):
             hold(
                 "ErrImageNeverPull", f'Container image "{reference}" is not present with pull policy of Never'
             )
-        elif container.attempts:
-            hold("ImagePullBackOff", f'Back-off pulling image "{reference}"')
         else:
-            hold("ErrImagePull", f'failed to pull image "{reference}": not found')
+            # The text of containerd's `CRIImageService.PullImage`, which the kubelet repeats during its backoff.
+            text = (
+                f'failed to pull and unpack image "{reference}": failed to resolve reference "{reference}": '
+                f"{reference}: not found"
+            )
+            if container.attempts:
+                hold("ImagePullBackOff", f'Back-off pulling image "{reference}": ErrImagePull: {text}')
+            else:
+                hold("ErrImagePull", text)
 
     def _back_off(self, container: Container, reason: str, message: str) -> None:
         container.wait(reason, message)
