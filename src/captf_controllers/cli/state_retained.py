@@ -32,10 +32,10 @@ from captf_controllers.observe.orphaned_states import (
 from captf_controllers.observe.retained_states import retained_keys, retained_secrets
 from captf_controllers.state.backups import group_backups
 from captf_controllers.state.descriptions import managed_resources
-from captf_controllers.state.parsing import StateUnreadable
+from captf_controllers.state.parsing import MAX_SECRETS, StateUnreadable
 from captf_controllers.state.reader import fetch_state
 from captf_controllers.state.retained import RetainedKey
-from captf_runtime.client import ApiError, Client
+from captf_runtime.client import ApiError, Client, NotFound
 from captf_runtime.objects import (
     SECRET,
     Object,
@@ -95,7 +95,11 @@ def object_or_retained(connection: Connection, target: Target) -> Object:
 
 
 def find_retained(connection: Connection, namespace: str, target: Target | None = None) -> list[Retained]:
-    """Return an entry for each object that has retained Secrets or an orphaned state, or only for `target`."""
+    """Return an entry for each object that has retained Secrets or an orphaned state, or only for `target`.
+
+    The number of list requests does not depend on the number of states, because each one scans all Secrets of the
+    namespace.
+    """
     client, selector = connection.client, _selector(target)
     orphaned = find_orphaned_states(client, namespace, selector)
     may_arrive = {one.key: why_object_may_arrive(client, one, connection.clock.now()) for one in orphaned}
@@ -110,7 +114,7 @@ def find_retained(connection: Connection, namespace: str, target: Target | None 
             uid=key.uid,
             cluster=_label(secrets, labels.CLUSTER_NAME),
             since=_retained_at(secrets),
-            inventory=_inventory(client, key.namespace, secrets),
+            inventory=_inventory(client, key.namespace, secrets, _chunks(client, key, secrets, target)),
             secrets=tuple(map(name_of, secrets)),
             held_secrets=tuple(name_of(one) for one in secrets if has_finalizer(one, STATE_PROTECTION)),
             may_arrive=may_arrive.get(key, ""),
@@ -155,9 +159,25 @@ def _full_name(kind: str, label: str, secrets: Sequence[Object]) -> str:
     return next((name for name in candidates if names.label_value(name) == label), label)
 
 
-def _inventory(client: Client, namespace: str, secrets: Sequence[Object]) -> Inventory:
-    suffix = _label(secrets, labels.TFSTATE_SECRET_SUFFIX)
-    if suffix and (chunks := fetch_state(client, namespace, suffix)):
+def _chunks(
+    client: Client, key: RetainedKey, secrets: Sequence[Object], target: Target | None
+) -> list[Object]:
+    """Return the state Secrets with their data, or none if one of them has been deleted since they were listed."""
+    if (
+        target is not None
+    ):  # Read the state as a Job does, which also finds a Secret that lacks CAPTF's labels.
+        return fetch_state(client, key.namespace, names.state_suffix(key.namespace, target.kind, target.name))
+    chunks = [name_of(secret) for secret in secrets if labels.TFSTATE in labels_of(secret)]
+    try:
+        return [client.get(SECRET, name, key.namespace) for name in chunks[: MAX_SECRETS + 1]]
+    except NotFound:
+        return []
+
+
+def _inventory(
+    client: Client, namespace: str, secrets: Sequence[Object], chunks: Sequence[Object]
+) -> Inventory:
+    if suffix := _label(chunks, labels.TFSTATE_SECRET_SUFFIX):
         with suppress(StateUnreadable):
             return Inventory("the state", managed_resources(names.state_secret(suffix), chunks))
     backups = group_backups([secret for secret in secrets if labels.STATE_BACKUP in labels_of(secret)])
@@ -175,7 +195,7 @@ def _document(retained: Retained) -> Object:
         "retainedAt": format_time(retained.since) if retained.since else None,
         "complete": retained.inventory.known,
         "resources": [
-            {"address": address, **description._asdict()}
+            {"address": address, "name": description.name, "id": description.id}
             for address, description in retained.inventory.resources.items()
         ],
     }

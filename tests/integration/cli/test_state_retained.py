@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from tests.integration.cli.test_state_destroy import OtherMachine
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM, Harness
@@ -133,3 +134,17 @@ def test_command_for_the_deleted_object_names_its_retained_state(
     assert "retained" not in captf.run(*words.replace("m1", "m2").split()).text
     machine_case.harness.server.faults.add(Match(resource="secrets"), forbidden())
     assert captf.run(*words.split()).text.endswith(f"not found in namespace {TEAM}\n")
+
+
+def test_number_of_lists_does_not_grow_with_the_states(captf: CommandLine, machine_case: Case) -> None:
+    requests = machine_case.harness.server.requests
+
+    def count_states_and_lists() -> tuple[int, int]:
+        before = len(requests.select(verb="list"))
+        states = captf.run("state", "retained", "-o", "json").json
+        return sum(one["complete"] for one in states), len(requests.select(verb="list")) - before
+
+    retain(machine_case)
+    _, lists = count_states_and_lists()
+    retain(OtherMachine(machine_case.harness, machine_case.kind))
+    assert count_states_and_lists() == (2, lists)
