@@ -146,6 +146,9 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.STATE_LOST, causes.ANNOTATION_ONLY): Advice(
         *do.RESTORE, do.START_FRESH, do.DELETE_HELD, *_NO_DESTROY
     ),
+    (reasons.STATE_LOST, causes.NOT_CONFIRMED): Advice(
+        do.LIST_RESOURCES, do.DESTROY_CHANGED_STATE, *_NO_DESTROY
+    ),
     (reasons.STATE_ENCRYPTED, ""): _UNREADABLE,
     (reasons.STATE_INCONSISTENT, ""): _UNREADABLE,
     (reasons.STATE_CORRUPT, ""): Advice(*do.RETAIN),  # Older managers do not record the cause.

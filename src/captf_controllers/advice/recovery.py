@@ -672,6 +672,9 @@ START_FRESH = Option(
 ACCEPT_STATE = Option(
     "accept this state, only if it lists all resources that exist", "$override", unless="deleting"
 )
+DESTROY_CHANGED_STATE = Option(
+    f"destroy {_EVERYTHING}, after you have checked that none is in use", "$override", when="deleting"
+)
 CONFIRM = _set(
     "confirm that Job $job left no untracked resources, after you have checked at the cloud provider",
     f"{keys.CONFIRM_NO_RESOURCES}=$job",

@@ -9,6 +9,8 @@ TOO_MANY_OUTPUTS: Final = "TooManyOutputs"
 OUTDATED: Final = "Outdated"
 #: An annotation is the only evidence that the object has applied.
 ANNOTATION_ONLY: Final = "AnnotationOnly"
+#: The state is not the one that `captf state destroy` has shown.
+NOT_CONFIRMED: Final = "NotConfirmed"
 
 # WaitingForClusterOperation
 #: Other objects are testing new credentials before a first apply.

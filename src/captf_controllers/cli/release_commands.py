@@ -15,12 +15,20 @@ import click
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import labels, names, reasons
 from captf_controllers.api.causes import AWAITING_RESCUE
+from captf_controllers.api.cluster import TerraformClusterSpec
 from captf_controllers.cli.connection import Connection, one_line
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.inventory import Inventory, of_state
 from captf_controllers.cli.pasting import pasteable_text
+from captf_controllers.cli.state_restore import only_in
 from captf_controllers.cli.target import Target
-from captf_controllers.cli.watching import ConfirmOptions, ask, patch_inspected, poll_until
+from captf_controllers.cli.watching import (
+    ConfirmOptions,
+    OutdatedPreviewError,
+    ask,
+    patch_inspected,
+    poll_until,
+)
 from captf_controllers.cli.why.activity import PARTIAL_DESTROY
 from captf_controllers.cli.why.explanation import explain
 from captf_controllers.cli.why.findings import next_step
@@ -38,7 +46,8 @@ def release(connection: Connection, target: Target, verb: Verb, flags: ConfirmOp
     """
     inspection = Inspection.of(connection, target)
     _check_releasable(inspection, verb)
-    click.echo("\n".join(preview(inspection, verb, of_state(connection.client, inspection))))
+    inventory = of_state(connection.client, inspection)
+    click.echo("\n".join([*preview(inspection, verb, inventory), *_inheritance(inspection, verb)]))
     click.echo(f"\nTakes effect: {one_line(_when(inspection, verb))}.")
     uid, key = inspection.uid, keys.ABANDON_INFRASTRUCTURE
     if verb == "retain":
@@ -53,9 +62,14 @@ def release(connection: Connection, target: Target, verb: Verb, flags: ConfirmOp
     if is_set:
         click.echo(f"Nothing to change: {setting} is already set.")
     else:
-        ask(flags.yes, f"Set {setting}?")
+        scope = ", also for its machines and pools" if _passes_on_retain(inspection, verb) else ""
+        ask(flags.yes, f"Set {setting}{scope}?")
+        now = _inspect_again(inspection, verb, inventory)
         patch_inspected(inspection, **patch)
         click.echo(f"{setting} is set.")
+        if _stops_destroy(now, verb) and not _stops_destroy(inspection, verb):
+            click.echo("A destroy Job has started since the preview, and will be stopped.")
+            click.echo(f"Warning: {PARTIAL_DESTROY}.")
     if flags.wait and inspection.deleting:
         poll_until(inspection, flags.timeout, lambda _: None)
         click.echo(f"{inspection.short} is deleted.")
@@ -63,9 +77,48 @@ def release(connection: Connection, target: Target, verb: Verb, flags: ConfirmOp
         click.echo("The object is not being deleted: there is nothing to wait for.")
 
 
+def _inspect_again(shown: Inspection, verb: Verb, inventory: Inventory) -> Inspection:
+    """Read the object after the confirmation, and verify that the change covers nothing that was not shown.
+
+    A destroy that has removed resources meanwhile does not stop the command, because the command is to stop it.
+    """
+    now = Inspection.of(shown.connection, Target(shown.kind.kind, shown.name))
+    _check_releasable(now, verb)
+    if now.uid != shown.uid or _passes_on_retain(now, verb) != _passes_on_retain(shown, verb):
+        raise OutdatedPreviewError(shown.short)
+    if only_in(of_state(now.client, now).resources, inventory.resources):
+        raise OutdatedPreviewError(f"the state of {shown.short}")
+    return now
+
+
+def _stops_destroy(inspection: Inspection, verb: Verb) -> bool:
+    return inspection.destroy_has_begun and inspection.stops_active_job(verb)
+
+
+def _passes_on_retain(inspection: Inspection, verb: Verb) -> bool:
+    """Return whether the command sets the policy that the machines and pools of a cluster inherit."""
+    spec = inspection.spec
+    if verb != "retain" or not isinstance(spec, TerraformClusterSpec):
+        return False
+    return not (spec.defaults and spec.defaults.deletion_policy)
+
+
+def _inheritance(inspection: Inspection, verb: Verb) -> Iterator[str]:
+    if not _passes_on_retain(inspection, verb):
+        return
+    patch = """--type merge -p '{"spec":{"defaults":{"deletionPolicy":"Destroy"}}}'"""
+    yield ""
+    yield "Warning: its machines and pools inherit Retain at once, unless they have their own spec.deletionPolicy."
+    yield "Each machine that a rollout, a repair or a scale-down removes then leaves its VM running."
+    yield "To retain only the resources above, first set spec.defaults.deletionPolicy: Destroy:"
+    yield f"  {pasteable_text(inspection.owner.command('patch', patch))}"
+
+
 def _when(inspection: Inspection, verb: Verb) -> str:
     """Describe when the abandon or retain takes effect, using the same deletion logic as the manager."""
     if not inspection.deleting:
+        if _passes_on_retain(inspection, verb):
+            return "at once for its machines and pools, and for its own resources when it is deleted"
         return "not before the object is deleted"
     if inspection.paused:
         return "not while the object is paused"
@@ -120,7 +173,7 @@ def preview(inspection: Inspection, verb: Verb, inventory: Inventory) -> Iterato
         yield f"They have the label {labels.RETAINED_FROM_UID}={earlier}."
         yield f"To see their resources, and how to adopt or discard them: {_list_retained(inspection)}"
         return
-    if inspection.destroy_has_begun and inspection.stops_active_job(verb):
+    if _stops_destroy(inspection, verb):
         yield f"{name}: its destroy Job is running and will be stopped."
         yield f"Warning: {PARTIAL_DESTROY}, even if they are listed below."
     elif verb == "abandon":

@@ -7,8 +7,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 
-import click
-
 from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import (
     MACHINE,
@@ -23,6 +21,7 @@ from captf_controllers.backup import workload
 from captf_controllers.capi.owners import refers_to
 from captf_controllers.cli.connection import permission
 from captf_controllers.cli.inventory import resource_line
+from captf_controllers.cli.watching import warn_once
 from captf_controllers.contract.outputs import read_provider_ids
 from captf_controllers.json_paths import text_at
 from captf_controllers.observe.retained_states import retained_keys
@@ -106,7 +105,7 @@ class UserSearch:
         try:
             found += self._list(NODE, "")
         except Forbidden as error:
-            click.echo(f"Warning: you may not {permission(error)} to check them.", err=True)
+            warn_once(f"you may not {permission(error)} to check them.")
         for one in found:
             if text_at(one, "spec", "providerID") in provider_ids:
                 yield f"{_title(one)} runs on one of them. Drain and delete it, or keep the resources"
@@ -130,7 +129,7 @@ class UserSearch:
             try:
                 other = managed_resources(secret_name, chunks)
             except StateUnreadable:
-                click.echo(f"Warning: the state in Secret {namespace}/{secret_name} is unreadable.", err=True)
+                warn_once(f"the state in Secret {namespace}/{secret_name} is unreadable.")
                 continue
             for key, address in _by_type_and_id(other).items():
                 if key not in own:
@@ -147,9 +146,7 @@ class UserSearch:
         try:
             return self._list(kind, "", selector)
         except Forbidden:
-            click.echo(
-                f"Warning: you may not list {kind.plural} in other namespaces to check them.", err=True
-            )
+            warn_once(f"you may not list {kind.plural} in other namespaces to check them.")
             return self._list(kind, self.owner.namespace, selector)
 
     def _list(self, kind: Kind, namespace: str, selector: str = "") -> list[Object]:

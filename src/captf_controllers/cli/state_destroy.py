@@ -1,13 +1,15 @@
 """``captf state destroy``: destroy the resources of a retained or orphaned state.
 
 The command creates an object that adopts the state, and deletes it at once. The object has no owner, so the manager
-starts no apply for it. Its deletion is an ordinary one, with the applied values and every hold.
+starts no apply for it. Its deletion is an ordinary one, with the applied values and every hold. The object
+names the state that the user has confirmed, and the manager holds the deletion if its first Job would get another one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import suppress
+from dataclasses import dataclass
 from typing import Final
 
 import click
@@ -31,17 +33,18 @@ from captf_controllers.cli.pasting import pasteable_text
 from captf_controllers.cli.retained_users import UserSearch
 from captf_controllers.cli.state_retained import Retained, find_retained
 from captf_controllers.cli.target import Target
-from captf_controllers.cli.watching import ConfirmOptions, ask, poll_until
+from captf_controllers.cli.watching import ConfirmOptions, OutdatedPreviewError, ask, poll_until, warn_once
 from captf_controllers.contract.outputs import read_provider_ids
 from captf_controllers.identity.allowed import namespace_allowed
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.applied_values import find_applied_values
 from captf_controllers.ledger.marks import AFTER_RESTORE
 from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.observe.holds import DIGEST_PREFIX
 from captf_controllers.observe.orphaned_states import is_unfinished_destroy
 from captf_controllers.state.backups import fetch_backup, list_backups
 from captf_controllers.state.parsing import State, StateUnreadable, assemble, parse_payload
-from captf_controllers.state.reader import read_state
+from captf_controllers.state.reader import read_digest, read_state
 from captf_runtime.client import Client, Forbidden, NotFound
 from captf_runtime.objects import (
     SECRET,
@@ -55,21 +58,31 @@ from captf_runtime.resources import spec_of
 _MAX_USERS_SHOWN: Final = 10
 
 
+@dataclass(frozen=True, slots=True)
+class _Request:
+    """A destroy that has passed all checks.
+
+    Attributes:
+        manifest: the object that runs the destroy.
+        unfinished: that object, if an interrupted command has created it.
+    """
+
+    preview: tuple[str, ...]
+    manifest: Object
+    unfinished: Object | None
+
+
 def destroy(connection: Connection, target: Target, flags: ConfirmOptions, *, skip_nodes: bool) -> None:
     """Check that nothing uses the resources, show them, ask for confirmation, and start their destroy."""
     client, namespace, kind = connection.client, connection.namespace, workload_kind(target.kind)
-    unfinished = _object_of_interrupted_command(connection, target)
-    retained = _retained(connection, target)
-    owner = Owner(target.kind, namespace, target.name, retained.uid)
-    state = _newest_state(client, owner)
-    inputs = _applied_inputs(client, owner, state)
-    _check_credentials(client, namespace, inputs)
-    search = UserSearch(client, owner, retained.cluster, state, retained.inventory.resources)
-    _check_unused(search, skip_nodes=skip_nodes)
-
-    click.echo("\n".join(_preview(retained)))
+    shown = _prepare(connection, target, skip_nodes=skip_nodes)
+    click.echo("\n".join(shown.preview))
     ask(flags.yes, "Destroy these resources?")
-    obj = unfinished or client.create(kind, _manifest(client, retained, state, inputs), namespace)
+    request = _prepare(connection, target, skip_nodes=skip_nodes)
+    if (request.preview, request.manifest) != (shown.preview, shown.manifest):
+        raise OutdatedPreviewError("the retained state")
+
+    obj = request.unfinished or client.create(kind, request.manifest, namespace)
     inspection = Inspection(connection, obj) if flags.wait else None
     client.delete(kind, target.name, namespace, propagation_policy="Background", uid=uid_of(obj))
     command = pasteable_text(f"captf why {target.short} -n {namespace}")
@@ -77,6 +90,22 @@ def destroy(connection: Connection, target: Target, flags: ConfirmOptions, *, sk
     if inspection is not None:
         poll_until(inspection, flags.timeout, lambda _: None)
         click.echo(f"{inspection.short} is deleted.")
+
+
+def _prepare(connection: Connection, target: Target, *, skip_nodes: bool) -> _Request:
+    """Read the retained state and run all checks. Nothing is written."""
+    client, namespace = connection.client, connection.namespace
+    unfinished = _object_of_interrupted_command(connection, target)
+    # The digest is read first, so that it never belongs to a newer state than the checks and the preview.
+    digest = read_digest(client, namespace, names.state_suffix(namespace, target.kind, target.name))
+    retained = _retained(connection, target)
+    owner = Owner(target.kind, namespace, target.name, retained.uid)
+    state = _newest_state(client, owner)
+    inputs = _applied_inputs(client, owner, state)
+    _check_credentials(client, namespace, inputs)
+    search = UserSearch(client, owner, retained.cluster, state, retained.inventory.resources)
+    _check_unused(search, skip_nodes=skip_nodes)
+    return _Request(tuple(_preview(retained)), _manifest(client, retained, state, inputs, digest), unfinished)
 
 
 def _preview(retained: Retained) -> Iterator[str]:
@@ -149,7 +178,7 @@ def _check_credentials(client: Client, namespace: str, inputs: RunInputs) -> Non
     try:
         problem = _credentials_problem(client, namespace, inputs)
     except Forbidden as error:
-        click.echo(f"Warning: you may not {permission(error)}, so the credentials are not checked.", err=True)
+        warn_once(f"you may not {permission(error)}, so the credentials are not checked.")
         return
     if problem:
         raise _rejection(f"the destroy needs the credentials of the last apply, but {problem}")
@@ -196,7 +225,7 @@ def _rejection(cause: str) -> click.ClickException:
 # The object that runs the destroy
 
 
-def _manifest(client: Client, retained: Retained, state: State, inputs: RunInputs) -> Object:
+def _manifest(client: Client, retained: Retained, state: State, inputs: RunInputs, digest: str) -> Object:
     identity = {"name": inputs.identity} | ({"kind": inputs.identity_kind} if inputs.identity_kind else {})
     spec: Object = {
         "source": {"image": inputs.image},
@@ -215,7 +244,7 @@ def _manifest(client: Client, retained: Retained, state: State, inputs: RunInput
         "metadata": {
             "name": retained.name,
             "labels": _labels(client, retained),
-            "annotations": {keys.DESTROYS_RETAINED: retained.uid, **marks},
+            "annotations": {keys.DESTROYS_RETAINED: f"{DIGEST_PREFIX}{digest}", **marks},
             "finalizers": [finalizer_of(retained.kind)],
         },
         "spec": spec,

@@ -1,4 +1,8 @@
-"""The shared steps of commands that change an object: ask for confirmation, patch it, and poll for the result."""
+"""The shared steps of commands that change an object: ask for confirmation, patch it, and poll for the result.
+
+A question can stay open for hours. After the confirmation, a command therefore repeats its reads and its checks, and
+raises `OutdatedPreviewError` unless it would act on what it has shown.
+"""
 
 from __future__ import annotations
 
@@ -25,6 +29,22 @@ class ConfirmOptions:
     yes: bool
     wait: bool
     timeout: float
+
+
+class OutdatedPreviewError(click.ClickException):
+    """The user has confirmed a preview that no longer holds. `what` is the subject of the message."""
+
+    def __init__(self, what: str) -> None:
+        super().__init__(f"{what} changed after the preview, so nothing was done: run the command again")
+
+
+def warn_once(text: str) -> None:
+    """Print a warning, unless the running command has printed it before it asked for confirmation."""
+    context = click.get_current_context(silent=True)
+    printed: set[str] = context.meta.setdefault(__name__, set()) if context else set()
+    if text not in printed:
+        printed.add(text)
+        click.echo(f"Warning: {text}", err=True)
 
 
 def ask(yes: bool, question: str) -> None:

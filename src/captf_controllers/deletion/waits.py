@@ -115,7 +115,11 @@ def _how_to_shrink(hold: StateHold) -> str:
 
 def _state_condition(hold: StateHold, message: str) -> Observation:
     """Return `StateReadable` for a hold, with the cause and the Job that its advice depends on."""
-    cause = {ACCEPT_STATE: causes.OUTDATED, START_FRESH: causes.ANNOTATION_ONLY}.get(hold.annotation, "")
+    cause = {
+        ACCEPT_STATE: causes.OUTDATED,
+        START_FRESH: causes.ANNOTATION_ONLY,
+        keys.DESTROYS_RETAINED: causes.NOT_CONFIRMED,
+    }.get(hold.annotation, "")
     if hold.reason == reasons.STATE_CORRUPT:
         cause = causes.TOO_LARGE if hold.too_large else causes.DAMAGED
     if hold.too_many_outputs:

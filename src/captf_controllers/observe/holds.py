@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from captf_controllers.api import reasons
+from captf_controllers.api.annotations import DESTROYS_RETAINED
 from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH, StateVersion
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.unfinished import Progress, Unfinished
@@ -21,6 +22,8 @@ from captf_controllers.state.lock import Lock, LockKind
 from captf_controllers.state.parsing import State
 from captf_controllers.status.conditions import legible
 
+#: Precedes the digest in `captf.io/destroys-retained`. A value without it names no state.
+DIGEST_PREFIX: Final = "sha256:"
 _MAX_ADDRESSES: Final = 10
 _MAX_ITEM_BYTES: Final = 512
 
@@ -73,6 +76,22 @@ def missing_state(ledger: Ledger, base_secret: str, *, has_backups: bool) -> Sta
     if unfinished.restored_job:
         return _restored_during_apply(unfinished.restored_job)
     return _unknown_outcome(unfinished, has_state=False)
+
+
+def unconfirmed_state(confirmed: str, digest: str, base_secret: str) -> StateHold | None:
+    """Return why no destroy may run if the state has changed since a user confirmed `captf state destroy`.
+
+    Args:
+        confirmed: the value of `captf.io/destroys-retained`.
+        digest: the digest of the current state.
+    """
+    if not confirmed.startswith(DIGEST_PREFIX) or confirmed == f"{DIGEST_PREFIX}{digest}":
+        return None
+    detail = (
+        f"the state Secret {base_secret} has changed since captf state destroy listed its resources. To destroy the "
+        f"resources that it has now, remove the annotation {DESTROYS_RETAINED}"
+    )
+    return StateHold(reasons.STATE_LOST, detail, annotation=DESTROYS_RETAINED)
 
 
 def present_state(

@@ -24,6 +24,7 @@ from captf_controllers.state.parsing import (
     StateProblem,
     StateReading,
     StateUnreadable,
+    assemble,
     classify,
     too_many,
 )
@@ -111,6 +112,18 @@ def fetch_state(client: Verbs, namespace: str, suffix: str) -> list[Object]:
         if len(found) > MAX_SECRETS:
             break
     return found
+
+
+def read_digest(client: Verbs, namespace: str, suffix: str) -> str:
+    """Return the SHA-256 of a state's data, or "" if its Secrets are missing or inconsistent.
+
+    Raises:
+        ApiError: A request failed.
+    """
+    try:
+        return assemble(names.state_secret(suffix), fetch_state(client, namespace, suffix)).digest
+    except StateUnreadable:
+        return ""
 
 
 def read_addresses(client: Verbs, namespace: str, suffix: str) -> tuple[str, ...]:

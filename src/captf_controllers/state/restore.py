@@ -25,8 +25,8 @@ from captf_controllers.state.backups import (
     status_backups,
     verify_backup,
 )
-from captf_controllers.state.parsing import StateUnreadable, assemble
-from captf_controllers.state.reader import fetch_state
+from captf_controllers.state.parsing import StateUnreadable
+from captf_controllers.state.reader import fetch_state, read_digest
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import Object, annotations_of, uid_of
@@ -144,15 +144,6 @@ def not_found_message(value: str) -> str:
     )
 
 
-def _state_digest(client: Verbs, owner: Owner) -> str:
-    try:
-        return assemble(
-            names.state_secret(owner.suffix), fetch_state(client, owner.namespace, owner.suffix)
-        ).digest
-    except StateUnreadable:
-        return ""
-
-
 def _lists_more_than(client: Verbs, owner: Owner, edited: BackupSet) -> bool:
     """Return whether the state may have a resource that the edited state lacks."""
     try:
@@ -191,7 +182,7 @@ def evaluate_restore(
     sets = list_backups(client, owner.namespace, owner.suffix)
     backup = _undamaged_backup(client, owner, sets, serial)
     if facts.edit:
-        if backup is None or facts.edit.base != _state_digest(client, owner):
+        if backup is None or facts.edit.base != read_digest(client, owner.namespace, owner.suffix):
             return _evaluate_stale_edit(client, owner, facts, serial, backup)
         # The edited state is stored as a backup, and may still be withdrawn. Do not update `status.stateBackups`
         # with it, because users restore the first entry of that list.

@@ -17,6 +17,7 @@ from tests.support.pool_machines import NAME, POOL, MemberPool
 from captf_controllers.api import labels, names
 from captf_controllers.api.annotations import PAUSED
 from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM, MACHINE, MACHINE_POOL, TERRAFORM_MACHINE
+from captf_controllers.cli import restore_command
 from captf_controllers.ledger.marks import AFTER_RESTORE
 from captf_runtime.objects import (
     JOB,
@@ -504,3 +505,18 @@ def test_stored_sample_of_format_1_restores(site: Site) -> None:
     site.reconcile()
     assert site.harness.status_and_reason(*M1, "StateReadable") == "True/StateRead"
     assert_no_apply_or_destroy(site)
+
+
+def test_restore_stops_if_an_existing_object_is_deleted_during_the_question(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    saved = items_of(site.back_up())[f"Secret/{IDENTITY}-credentials"]
+    site.lose()
+    site.harness.client.create(SECRET, saved | {"metadata": {"name": name_of(saved)}}, OPERATOR)
+
+    def delete_secret(_yes: bool, _question: str) -> None:
+        site.harness.client.delete(SECRET, name_of(saved), OPERATOR, propagation_policy="Background")
+
+    monkeypatch.setattr(restore_command, "ask", delete_secret)
+    assert "changed after the preview" in site.restore(expect=1)
+    assert not site.harness.find(*M1)

@@ -125,7 +125,7 @@ def test_abandon_reports_that_a_destroy_runs_first(captf: CommandLine, case: Cas
             "effect: not while the object is paused.",
         ),
         ("abandon --yes", Scenario(given.provisioned), "is not being deleted. Delete its Cluster"),
-        ("retain", Scenario(given.provisioned), "effect: not before the object is deleted."),
+        ("retain", Scenario(given.provisioned), "and for its own resources when it is deleted."),
         (
             "abandon",
             Scenario(situations.failed_destroy),
@@ -229,6 +229,17 @@ def test_long_resource_list_is_complete_and_counted(captf: CommandLine, case: Ca
     assert "60 resource instances in total" in text
 
 
+def test_retain_of_a_cluster_names_its_machines_and_the_setting_that_exempts_them(
+    captf: CommandLine, cluster_case: Case, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    cluster_case.provision()
+    monkeypatch.setattr(release_commands, "ask", lambda _yes, question: print(question))
+    text = captf.on(cluster_case, "retain").text
+    assert "first set spec.defaults.deletionPolicy: Destroy" in text
+    assert "Takes effect: at once for its machines and pools" in text
+    assert "Set spec.deletionPolicy: Retain, also for its machines and pools?" in text
+
+
 def test_object_recreated_during_the_confirmation_is_not_patched(
     captf: CommandLine, case: Case, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -240,9 +251,9 @@ def test_object_recreated_during_the_confirmation_is_not_patched(
         case.harness.add(case.kind, case.name, cluster=case.cluster)
 
     monkeypatch.setattr(release_commands, "ask", recreate)
-    answer = captf.on(case, "abandon")
-    assert answer.code == 1
-    assert "captf.io/abandon-infrastructure" not in case.annotations
+    answer = captf.on(case, "retain")
+    assert (answer.code, "changed after the preview" in answer.text) == (1, True)
+    assert "deletionPolicy" not in case.object["spec"]
 
 
 @pytest.mark.parametrize("verb", ["abandon", "retain"])

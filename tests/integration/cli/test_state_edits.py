@@ -9,6 +9,7 @@ import pytest
 from tests.support import situations, state_secrets
 from tests.support.command_line import CommandLine, CommandResult
 from tests.support.deletion_case import Case, arguments_of, image_of
+from tests.support.environment import TEAM
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.state.parsing import MAX_OUTPUTS
@@ -272,3 +273,17 @@ def test_deletion_rejects_an_outdated_copy(captf: CommandLine, machine_case: Cas
     (file := tmp_path / "copy").write_text(captf.on(machine_case, "state pull").text)
     grow_state(machine_case)
     assert "must be a copy of its current state" in captf.on(machine_case, f"state push -y -f {file}").text
+
+
+@pytest.mark.parametrize("kind", ["tfc", "cluster"])
+def test_push_without_an_object_prints_the_steps_with_the_pause(
+    captf: CommandLine, tmp_path: Path, kind: str
+) -> None:
+    (file := tmp_path / "prod.tfstate").write_text("{}")
+    result = captf.run("state", "push", kind, "new", "-f", str(file), "--yes")
+    assert (result.code, '"new" not found' in result.text) == (1, True)
+    assert (
+        'Add the annotation cluster.x-k8s.io/paused: "" to the manifest of the TerraformCluster'
+        in result.text
+    )
+    assert f"kubectl annotate terraformcluster -n {TEAM} new cluster.x-k8s.io/paused-" in result.text
