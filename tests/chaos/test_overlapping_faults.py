@@ -232,7 +232,10 @@ def test_random_faults_cost_no_pool_member(module_env: CheckedEnvironment, shape
 
 def check_with_another_module(fleet: Fleet, ref: ObjectRef) -> None:
     push_tag_again(fleet, ref)
-    interrupt_registry(fleet, ref)
+    delete_digest(fleet, ref)
+    check(fleet, ref)
+    fleet.run(FALLBACK_SECONDS)
+    fleet.without_digest.clear()
     fleet.run(JOB_SECONDS + 5)
     assert any(run.has_other_module for run in fleet.env.cloud.runs.values())
 
