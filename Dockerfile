@@ -1,16 +1,15 @@
 # The image of captf-manager. It also contains /runner, which is each Job's sidecar and is copied into the module's container.
 
-# Build the runner as a static executable. Debian's interpreter is used because StaticX can link it statically.
+# Build the runner as a static executable. Debian has the interpreter and its libraries as static archives.
 FROM debian:bookworm-slim AS runner
 RUN apt-get update \
  && apt-get install --yes --no-install-recommends \
-    binutils ca-certificates gcc libc-bin libc6-dev libpython3.11 patchelf python3 python3-venv scons \
+    dpkg-dev gcc libc6-dev libexpat1-dev libpython3.11-dev libssl-dev zlib1g-dev python3 \
  && rm -rf /var/lib/apt/lists/*
 WORKDIR /source
 # Copy only the runner's sources, so that other changes do not invalidate this layer.
 COPY hack/__init__.py hack/
 COPY hack/runner hack/runner
-COPY hack/requirements/runner-build.txt hack/requirements/runner.txt hack/requirements/
 COPY src/captf_controllers/__init__.py src/captf_controllers/json_paths.py src/captf_controllers/text.py src/captf_controllers/
 COPY src/captf_controllers/runner src/captf_controllers/runner
 RUN python3 -m hack.runner --output /runner

@@ -14,6 +14,7 @@ import click
 
 from captf_controllers.contract.rendering import MAIN_FILE, TFVARS_FILE, render
 from captf_controllers.runner.plan.verification_request import REQUEST_FILE
+from captf_controllers.runner.terraform.workspace import drop_checksums
 from hack.bench.process_tree import Usage, measure_descendants
 from hack.sidecar_api import BACKEND_FLAGS, serve_state_file
 
@@ -23,6 +24,8 @@ BARE_COMMANDS = {
     "drift": ("plan",),
     "destroy": ("destroy", "-auto-approve"),
 }
+#: The environment variables with which the runner saves CPU time.
+_RUNNER_SETTINGS = {"TF_DISABLE_PLUGIN_TLS": "1", "TF_LOG_SDK": "off", "TF_LOG_SDK_FRAMEWORK": "off"}
 
 
 def _inputs(name: str) -> dict[str, object]:
@@ -108,13 +111,22 @@ class Module:
         self._fingerprint = document["verification"]["credentials"]
         return usage, [step["name"] for step in document["steps"]]
 
-    def run_bare(self, operation: str) -> Usage:
-        """Run `init` and the one command that corresponds to a Job's operation."""
+    def run_bare(self, operation: str, *, tuned: bool = False) -> Usage:
+        """Run `init` and the one command that corresponds to a Job's operation.
+
+        Args:
+            tuned: use the runner's settings that are also open to a user of plain Terraform.
+        """
         shutil.rmtree(self._work, ignore_errors=True)
         root = shutil.copytree(self._config, self._work / "root")
+        settings = _RUNNER_SETTINGS if tuned else {}
         with measure_descendants() as usage:
-            for words in (("init", f"-plugin-dir={self._mirror}"), BARE_COMMANDS[operation]):
-                self._run([str(self._runtime), *words, "-input=false"], root)
+            self._run(
+                [str(self._runtime), "init", f"-plugin-dir={self._mirror}", "-input=false"], root, **settings
+            )
+            if tuned:
+                drop_checksums(root)
+            self._run([str(self._runtime), *BARE_COMMANDS[operation], "-input=false"], root, **settings)
         return usage
 
     def warm_up(self) -> None:
@@ -127,7 +139,8 @@ class Module:
         (self._folder / "state").unlink(missing_ok=True)
         self._fingerprint = ""
 
-    def _run(self, command: Sequence[str], directory: Path) -> None:
-        done = subprocess.run(command, cwd=directory, env=self._environment, capture_output=True, text=True)
+    def _run(self, command: Sequence[str], directory: Path, **settings: str) -> None:
+        environment = self._environment | settings
+        done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True)
         if done.returncode:
             raise click.ClickException(f"{' '.join(command)} failed:\n{done.stderr}")

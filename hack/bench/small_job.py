@@ -1,7 +1,8 @@
 """Measures the CPU time that a Job adds to the bare commands if its provider is small, as libvirt's is.
 
 The module is the no-op cluster module with one `local_file`. Otherwise the method is that of `hack.bench.job_cpu`.
-Each repetition runs an operation with the bare commands and with each RUNNER, which is a result of `make runner`.
+Each repetition runs an operation with the bare commands, with those commands and the runner's settings ("tuned"),
+and with each RUNNER, which is a result of `make runner`.
 The order changes with each repetition. Name the runner of an earlier release too, to compare both in one run.
 The exit status is 1 if the first RUNNER exceeds a limit.
 """
@@ -22,9 +23,9 @@ from hack.bench.job_module import BARE_COMMANDS, Image, Module
 from hack.local_provider import write_mirror
 
 _BARE = "bare"
+_TUNED = "tuned"
 #: The most CPU time of a Job, relative to the bare commands.
-#: The limits also hold on a CPU with SHA instructions, where the bare commands are cheaper.
-_LIMITS = {"apply": 2.0, "drift": 1.95, "destroy": 2.2}
+_LIMITS = {"apply": 1.2, "drift": 1.3, "destroy": 1.35}
 #: The file is outside the working directory, which each run deletes.
 _SERVER = """
 resource "local_file" "server" {
@@ -33,7 +34,7 @@ resource "local_file" "server" {
 }
 """
 
-#: The CPU seconds of each repetition, by the operation and by the runner or `_BARE`.
+#: The CPU seconds of each repetition, by the operation and by the runner, `_BARE` or `_TUNED`.
 Seconds = dict[tuple[str, str], list[float]]
 
 
@@ -46,15 +47,15 @@ def _write_image(folder: Path, runtime: Path) -> Image:
 
 def _measure(folder: Path, runtime: Path, runners: Sequence[str], repeat: int) -> Seconds:
     image = _write_image(folder, runtime)
-    sides = [_BARE, *runners]
+    sides = [_BARE, _TUNED, *runners]
     modules = {side: Module(folder / f"side{number}", image, {}, {}) for number, side in enumerate(sides)}
     modules[_BARE].warm_up()
     seconds: Seconds = {}
     for _ in range(repeat):
         for operation in BARE_COMMANDS:
             for side in sides:
-                if side == _BARE:
-                    usage = modules[side].run_bare(operation)
+                if side in (_BARE, _TUNED):
+                    usage = modules[side].run_bare(operation, tuned=side == _TUNED)
                 else:
                     usage, _steps = modules[side].run_job(side, operation)
                 seconds.setdefault((operation, side), []).append(usage.seconds)
@@ -84,15 +85,13 @@ def _measure(folder: Path, runtime: Path, runners: Sequence[str], repeat: int) -
 def main(runners: Sequence[str], repeat: int, runtime: str) -> None:
     with TemporaryDirectory() as folder:
         seconds = _measure(Path(folder), find_runtime(runtime), runners, repeat)
-    click.echo("| Runner | Operation | Job (CPU s) | Bare (CPU s) | Added (CPU s) | Ratio |")
-    click.echo("| --- | --- | ---: | ---: | ---: | ---: |")
+    click.echo("| Runner | Operation | Job (CPU s) | Bare (CPU s) | Ratio | Tuned (CPU s) | Ratio to tuned |")
+    click.echo("| --- | --- | ---: | ---: | ---: | ---: | ---: |")
     for runner in runners:
         for operation in BARE_COMMANDS:
-            job = median(seconds[operation, runner])
-            bare = median(seconds[operation, _BARE])
-            click.echo(
-                f"| {runner} | {operation} | {job:.2f} | {bare:.2f} | {job - bare:.2f} | {job / bare:.2f} |"
-            )
+            job, bare, tuned = (median(seconds[operation, side]) for side in (runner, _BARE, _TUNED))
+            figures = " | ".join(f"{figure:.2f}" for figure in (job, bare, job / bare, tuned, job / tuned))
+            click.echo(f"| {runner} | {operation} | {figures} |")
     ratios = {name: median(seconds[name, runners[0]]) / median(seconds[name, _BARE]) for name in _LIMITS}
     for name, ratio in ratios.items():
         verdict = "met" if ratio <= _LIMITS[name] else "MISSED"

@@ -1,145 +1,132 @@
-"""Builds the runner as a static executable that also runs in an otherwise empty image.
+"""Builds the runner as a static executable that unpacks nothing, and that runs in an otherwise empty image.
 
-PyInstaller bundles the runner with an interpreter, and StaticX removes the dependency on the image's libc. StaticX
-rejects libraries that have a RUNPATH. This rules out most self-built interpreters, but Debian's and Ubuntu's work.
-The build also needs `patchelf`, `gcc` and `scons`. As root on such a system, it installs the missing packages.
+It links `main.c`, Debian's static interpreter and the bytecode of the runner, for the architecture of this machine.
+It needs Debian 12 and its Python. As root, it installs the missing packages. On another system, build the Dockerfile.
 
-    python3 -m hack.runner [--python /usr/bin/python3] [--output dist/captf-runner]
+    /usr/bin/python3 -m hack.runner [--output dist/captf-runner]
 """
 
 from __future__ import annotations
 
 import argparse
-import os
+import marshal
 import shutil
 import subprocess
 import sys
+import sysconfig
 from collections.abc import Sequence
 from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from hack.runner import debian
+from hack.runner.errors import BuildError
+from hack.runner.modules import EXTENSIONS, Module, find_modules
 
 REPOSITORY = Path(__file__).parents[2]
-# The locked requirements, in the order of their installation.
-REQUIREMENTS = [REPOSITORY / f"hack/requirements/{name}.txt" for name in ("runner-build", "runner")]
-SIGNALS = Path(__file__).with_name("signals.c")
-LINKER = Path(__file__).with_name("link.py")
-ENTRY = REPOSITORY / "src" / "captf_controllers" / "runner" / "__main__.py"
 
-# The Debian package of each build tool.
-TOOLS = {"patchelf": "patchelf", "objcopy": "binutils", "readelf": "binutils", "ldd": "libc-bin"}
-# The tools with which pip compiles StaticX. Its wheel lacks `SIGNALS`, and exists only for amd64.
-COMPILERS = {"gcc": ("gcc", "libc6-dev"), "scons": ("scons",)}
-
-# Parts of the standard library that hooks or guarded imports would pull in and the runner never uses.
-UNUSED = (
-    "asyncio", "concurrent", "curses", "distutils", "doctest", "ftplib", "lib2to3", "multiprocessing", "pdb",
-    "pkg_resources", "pydoc", "setuptools", "sqlite3", "test", "tkinter", "unittest", "urllib.request",
-    "xmlrpc", "bz2", "_bz2", "lzma", "_lzma", "decimal", "_uuid",
-)  # fmt: skip
-
-
-class BuildError(Exception):
-    """The runner cannot be built on this machine. The message names the missing requirement."""
+_MAIN = Path(__file__).with_name("main.c")
+_INTERPRETER = Path("/usr/bin/python3.11")
+_HEADERS = sysconfig.get_path("include")
+_COMPILER = (
+    "gcc",
+    "-O2",
+    "-DNDEBUG",
+    "-fwrapv",
+    "-fstack-protector-strong",
+    "-D_FORTIFY_SOURCE=2",
+    f"-I{_HEADERS}",
+)
+_LIBRARIES = ("-lssl", "-lcrypto", "-lexpat", "-lz", "-lm")
+# `_ssl.c` includes the header of `socket`, which would need the headers of Bluetooth.
+_EXTENSION = """\
+#define Py_BUILD_CORE_BUILTIN
+#include <pyconfig.h>
+#undef HAVE_BLUETOOTH_BLUETOOTH_H
+#include "{file}"
+"""
+_TABLES = """\
+#include <Python.h>
+__asm__(".pushsection .rodata; bytecode: .incbin \\"bytecode\\"; .popsection");
+extern const unsigned char bytecode[];
+{declarations}
+struct _inittab extension_modules[] = {{{extensions} {{NULL}}}};
+const struct _frozen frozen_modules[] = {{{modules} {{NULL}}}};
+"""
 
 
 def main(arguments: Sequence[str]) -> int:
     """Build the runner and return the exit status."""
-    parser = argparse.ArgumentParser(prog="hack.runner", description="Build the self-contained runner.")
-    parser.add_argument(
-        "--python", default="/usr/bin/python3", help="interpreter to pack (default %(default)s)"
-    )
+    parser = argparse.ArgumentParser(prog="hack.runner", description="Build the static runner.")
     parser.add_argument("--output", type=Path, default=REPOSITORY / "dist" / "captf-runner")
     parser.add_argument(
-        "--work", type=Path, default=REPOSITORY / "build" / "runner", help="scratch directory"
+        "--work", type=Path, default=REPOSITORY / "build" / "runner", help="cache of the compiled extensions"
     )
     options = parser.parse_args(arguments)
     try:
-        ensure_tools(options.python)
-        build(options.python, options.work.resolve(), options.output.resolve())
+        build(options.work.resolve(), options.output.resolve())
     except BuildError as error:
         print(f"hack.runner: {error}", file=sys.stderr)
         return 1
     except subprocess.CalledProcessError as error:
         print(f"hack.runner: {error.cmd[0]} failed with exit code {error.returncode}", file=sys.stderr)
+        print(error.stderr or "", end="", file=sys.stderr)
         return 1
     print(f"{options.output} ({options.output.stat().st_size / 1e6:.1f} MB)")
     return 0
 
 
-def ensure_tools(python: str) -> None:
-    """Install the missing build tools if this process is allowed to.
-
-    Raises:
-        BuildError: A tool is missing and cannot be installed, or the interpreter is too old.
-    """
-    packages = {package for tool, package in TOOLS.items() if shutil.which(tool) is None}
-    packages.update(*(needed for tool, needed in COMPILERS.items() if shutil.which(tool) is None))
-    if shutil.which(python) is None:
-        packages.add("python3")
-    if shutil.which(python) is None or not _succeeds([python, "-c", "import ensurepip, venv"]):
-        packages.add("python3-venv")
-    if packages:
-        if os.geteuid() != 0 or shutil.which("apt-get") is None:
-            raise BuildError(f"install first: {' '.join(sorted(packages))}")
-        subprocess.run(["apt-get", "update", "-qq"], check=True)
-        install = ["apt-get", "install", "--yes", "-qq", "--no-install-recommends", *sorted(packages)]
-        subprocess.run(install, check=True, env={**os.environ, "DEBIAN_FRONTEND": "noninteractive"})
-    if not _succeeds([python, "-c", "import sys; sys.exit(sys.version_info < (3, 11))"]):
-        raise BuildError(f"{python} is older than Python 3.11; name another one with --python")
-
-
-def build(python: str, work: Path, output: Path) -> None:
-    """Bundle the runner and link it statically. `output` is replaced only if the build succeeds."""
-    environment = work / "venv"
-    stamp = environment / ".installed"
-    changed = max(path.stat().st_mtime for path in (*REQUIREMENTS, SIGNALS))
-    if not stamp.exists() or stamp.stat().st_mtime < changed:
-        _install_packagers(python, environment)
-        stamp.touch()
-    packed = work / "packed"
-    shutil.rmtree(packed, ignore_errors=True)
-    freeze = [
-        str(environment / "bin" / "pyinstaller"),
-        *("--onedir", "--noconfirm", "--clean", "--log-level=WARN", "--name=captf-runner"),
-        f"--paths={REPOSITORY / 'src'}",
-        f"--distpath={packed}",
-        f"--workpath={work / 'objects'}",
-        f"--specpath={work}",
-        *(f"--exclude-module={module}" for module in UNUSED),
-        str(ENTRY),
-    ]
-    # Hash randomisation off, so that the same sources give the same order of files.
-    reproducible = {**os.environ, "PYTHONHASHSEED": "0", "SOURCE_DATE_EPOCH": "0"}
-    uncompressed = {"PYINSTALLER_ZLIB_COMPRESSION_LEVEL": "0"}
-    subprocess.run(freeze, check=True, env=reproducible | uncompressed)
-    static = work / "captf-runner"
-    # Without -P, the modules in this folder would shadow those of the environment.
-    link = [environment / "bin" / "python", "-P", LINKER, packed / "captf-runner" / "captf-runner", static]
-    subprocess.run(link, check=True, env=reproducible)
-    output.parent.mkdir(parents=True, exist_ok=True)
-    static.chmod(0o755)
-    shutil.move(static, output)
+def build(work: Path, output: Path) -> None:
+    """Build the executable. `output` is replaced only if the result starts."""
+    # Bytecode runs only in the interpreter that has compiled it.
+    if Path(sys.executable).resolve() != _INTERPRETER or not Path("/etc/debian_version").exists():
+        raise BuildError(
+            f"the build needs Debian 12 and its {_INTERPRETER}. On another system, run `make image` and copy /runner"
+        )
+    modules = find_modules(REPOSITORY / "src")
+    debian.install_packages()
+    interpreter = Path(sysconfig.get_config_var("LIBPL"), "libpython3.11.a")
+    objects = [work / f"{name}.o" for name in EXTENSIONS]
+    if not all(file.exists() and file.stat().st_mtime > interpreter.stat().st_ctime for file in objects):
+        _compile_extensions(work)
+    with TemporaryDirectory() as name:
+        folder = Path(name)
+        _write_tables(modules, folder)
+        inputs = [_MAIN, "tables.c", *objects, interpreter, *_LIBRARIES]
+        # The linker warns about each name lookup of a static glibc. See `use_builtin_name_services` in main.c.
+        link = [*_COMPILER, "-static", "-s", "-fno-lto", "-o", "runner", *map(str, inputs)]
+        subprocess.run(link, check=True, cwd=folder, capture_output=True, text=True)
+        subprocess.run([folder / "runner", "version"], check=True, stdout=subprocess.DEVNULL)
+        output.parent.mkdir(parents=True, exist_ok=True)
+        output.unlink(missing_ok=True)  # A running executable cannot be overwritten.
+        shutil.move(folder / "runner", output)
+    output.chmod(0o755)
 
 
-def _install_packagers(python: str, environment: Path) -> None:
-    """Create a virtual environment with PyInstaller, and with a StaticX whose bootloader includes `SIGNALS`."""
-    shutil.rmtree(environment, ignore_errors=True)
-    subprocess.run([python, "-m", "venv", str(environment)], check=True)
-    signals = environment / "signals.o"
-    subprocess.run(["gcc", "-Wall", "-Werror", "-c", str(SIGNALS), "-o", str(signals)], check=True)
-    compiler = environment / "bootloader-cc"
-    compiler.write_text('#!/bin/sh\nexec gcc -Xlinker "${0%/*}/signals.o" "$@"\n')
-    compiler.chmod(0o755)
-    variables = {**os.environ, "BOOTLOADER_CC": str(compiler)}
-    pip = [str(environment / "bin" / "python"), "-m", "pip", "--quiet", "--disable-pip-version-check"]
-    # An isolated build would download the newest setuptools, without checking its hash. A cached wheel may have been
-    # built without `SIGNALS`.
-    options = ["--require-hashes", "--no-build-isolation", "--no-binary=staticx", "--no-cache-dir"]
-    for path in REQUIREMENTS:
-        subprocess.run([*pip, "install", *options, "-r", str(path)], check=True, env=variables)
+def _compile_extensions(work: Path) -> None:
+    """Compile the `EXTENSIONS` from the interpreter's source, as built-in modules."""
+    work.mkdir(parents=True, exist_ok=True)
+    with TemporaryDirectory() as folder:
+        source = debian.download_interpreter_source(Path(folder))
+        for name, file in EXTENSIONS.items():
+            command = [*_COMPILER, f"-I{_HEADERS}/internal", "-c", "-xc", "-", "-o", str(work / f"{name}.o")]
+            text = _EXTENSION.format(file=file)
+            subprocess.run(command, check=True, cwd=source / "Modules", input=text, text=True)
 
 
-def _succeeds(command: Sequence[str]) -> bool:
-    return subprocess.run(command, check=False, capture_output=True).returncode == 0
+def _write_tables(modules: Sequence[Module], folder: Path) -> None:
+    """Write the file `bytecode`, and `tables.c`, in which the interpreter looks up each module."""
+    rows = []
+    with (folder / "bytecode").open("wb") as bytecode:
+        for name, code, is_package in modules:
+            offset = bytecode.tell()
+            size = bytecode.write(marshal.dumps(code))
+            rows.append(f'{{"{name}", bytecode + {offset}, {size}, {is_package:d}}},\n')
+    tables = _TABLES.format(
+        declarations="".join(f"PyObject *PyInit_{name}(void);\n" for name in EXTENSIONS),
+        extensions="".join(f'{{"{name}", PyInit_{name}}},\n' for name in EXTENSIONS),
+        modules="".join(rows),
+    )
+    (folder / "tables.c").write_text(tables)
 
 
 if __name__ == "__main__":

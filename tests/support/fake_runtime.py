@@ -19,7 +19,10 @@ from tests.support.forked import ForkedRunner
 from tests.support.paths import REPOSITORY
 
 SOURCE = REPOSITORY / "src"
-RUNNER = (sys.executable, "-Sm", "captf_controllers.runner")
+#: The static executable that the tests start instead of the source, or "".
+STATIC_RUNNER = os.environ.get("CAPTF_RUNNER", "")
+_FROM_SOURCE = (sys.executable, "-Sm", "captf_controllers.runner")
+RUNNER = (STATIC_RUNNER,) if STATIC_RUNNER else _FROM_SOURCE
 _DENY_SIGNALS = """
 import os, sys
 def deny(*_): raise PermissionError(13, "Permission denied")
@@ -148,9 +151,7 @@ class FakeImage:
 
     def stop_sidecar(self) -> None:
         if self.sidecar:
-            # SIGKILL would end only the bootloader of the frozen runner, which forwards SIGTERM.
-            is_frozen = self.runner[0] != sys.executable
-            self.sidecar.send_signal(signal.SIGTERM if is_frozen else signal.SIGKILL)
+            self.sidecar.kill()
             self.sidecar.wait()
 
     @contextmanager
@@ -174,11 +175,13 @@ class FakeImage:
         return self._spawn(self.arguments(op, *flags), self.environ, capture=True)
 
     def _spawn(self, command: list[str], environ: Mapping[str, str], *, capture: bool) -> Process:
-        """Start the runner. It gets a new interpreter only if the test changes how the interpreter starts."""
+        """Start the runner. From source, it is forked unless the test changes how the interpreter starts."""
         variables = {**environ, "PYTHONPATH": str(SOURCE)}
-        if self.runner == RUNNER and not any(name.startswith(("PYTHON", "LANG", "LC_")) for name in environ):
+        if self.runner == _FROM_SOURCE and not any(
+            name.startswith(("PYTHON", "LANG", "LC_")) for name in environ
+        ):
             # Consecutive runs use different servers, so that a result that depends on the order of a set differs.
-            arguments = command[len(RUNNER) :]
+            arguments = command[len(_FROM_SOURCE) :]
             return ForkedRunner(arguments, variables, self.directory, capture=capture, server=self.runs % 2)
         output = subprocess.PIPE if capture else None
         return subprocess.Popen(

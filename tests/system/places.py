@@ -35,8 +35,6 @@ _WRAPPER = """#!/bin/sh
 region=$(sed -n 's/.*"region": *"\\([a-z]*\\)".*/\\1/p' terraform.tfvars.json)
 place={folder}/${{DEMO_TOKEN%%:*}}.${{region:-east}}
 mkdir -p "$place" && ln -sfn "$place" here
-# Otherwise the provider generates a TLS key at each start, which costs more than its work.
-export TF_DISABLE_PLUGIN_TLS=1
 exec {runtime} "$@"
 """
 

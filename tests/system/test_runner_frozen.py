@@ -1,7 +1,6 @@
-"""Runs the frozen runner in a root directory that contains only /proc, a writable /tmp and the runtime.
+"""Runs the static runner in a read-only root that has only /proc, the Job's volumes, the module and the runtime.
 
-Build it with `make runner`; `CAPTF_RUNNER` names another file. Set `CAPTF_REQUIRE_RUNNER` to fail instead of
-skipping where it is missing.
+Build it with `make runner`. If `CAPTF_RUNNER` names the file, a missing requirement is a failure instead of a skip.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from typing import Any, NoReturn
 
 import pytest
 from hack.sidecar_api import BACKEND_FLAGS, NAMESPACE, api_access
-from tests.support.fake_runtime import FakeImage
+from tests.support.fake_runtime import STATIC_RUNNER, FakeImage
 from tests.system.module_image import EXAMPLES, REPOSITORY, contract_inputs, render
 
 from captf_controllers.runner.sidecar.client import HOST, Sidecar
@@ -30,12 +29,22 @@ from captf_runtime.testing.fake import FakeApiServer
 from captf_runtime.testing.programs import require
 from captf_runtime.testing.waiting import eventually
 
-RUNNER = Path(os.environ.get("CAPTF_RUNNER", REPOSITORY / "dist" / "captf-runner"))
+RUNNER = Path(STATIC_RUNNER or REPOSITORY / "dist" / "captf-runner")
 COPY_MEMORY = 64 << 20
+#: No file of the image and no setting of CAPTF has this ID.
+USER = 1000123
+_START_CONTAINER = f"""
+set -e
+mount --bind "$0" "$0"
+for volume in captf/work tmp; do mount --bind "$0/$volume" "$0/$volume"; done
+mount -o remount,bind,ro "$0"
+mount -t proc proc "$0/proc"
+exec chroot --userspec={USER}:{USER} "$0" "$@"
+"""
 
 
 def unavailable(reason: str) -> NoReturn:
-    if os.environ.get("CAPTF_REQUIRE_RUNNER"):
+    if STATIC_RUNNER:
         pytest.fail(reason)
     pytest.skip(reason)
 
@@ -63,9 +72,8 @@ class Tree:
     @contextlib.contextmanager
     def container(self, command: str, op: str) -> Iterator[subprocess.Popen[str]]:
         """Start the runner as an unprivileged PID 1 with this tree as its root directory."""
-        script = 'mount -t proc proc "$0/proc" && exec chroot --userspec=65532:65532 "$0" "$@"'
         arguments = [
-            *("unshare", "--mount", "--pid", "--fork", "sh", "-c", script, str(self.root)),
+            *("unshare", "--mount", "--pid", "--fork", "sh", "-c", _START_CONTAINER, str(self.root)),
             *("/captf/bin/runner", command, f"--op={op}", "--result=/tmp/result", *BACKEND_FLAGS),
         ]
         with subprocess.Popen(arguments, env=self.environ, text=True, start_new_session=True) as process:
@@ -113,7 +121,7 @@ def tree(tmp_path: Path, runner: Path) -> Iterator[Tree]:
     (tmp_path / "captf" / "config" / "terraform.tfvars.json").write_text(json.dumps(values))
     tmp_path.chmod(0o755)
     for name in ("captf/work", "tmp"):
-        os.chown(tmp_path / name, 65532, 65532)
+        os.chown(tmp_path / name, USER, USER)
     with FakeApiServer(tls=True) as server:
         environ = api_access(server, tmp_path) | {
             "CAPTF_SERVICE_ACCOUNT_DIR": "/",
@@ -128,9 +136,21 @@ def tree(tmp_path: Path, runner: Path) -> Iterator[Tree]:
 def test_frozen_runner_works_in_an_empty_image(tree: Tree) -> None:
     for op in ("apply", "refresh", "drift", "destroy"):
         assert (tree.run(op), tree.result["error"]) == (0, None)
+        assert tree.result["runtime"]["version"].startswith("1.")
     assert tree.result["changes"] == {"add": 0, "change": 0, "destroy": 1}
     left = sorted(path.name for path in (tree.root / "tmp").iterdir())
-    assert left == ["result", "sidecar.json"], "the unpacked files must be removed"
+    assert left == ["result", "sidecar.json"]
+
+
+def test_sidecar_resolves_a_host_name_without_the_libraries_of_the_image(tree: Tree) -> None:
+    (tree.root / "etc").mkdir()
+    (tree.root / "etc" / "hosts").write_text("127.0.0.1 localhost\n")
+    (tree.root / "etc" / "nsswitch.conf").write_text("hosts: myhostname\n")
+    tree.environ["KUBERNETES_SERVICE_HOST"] = "localhost"
+    with tree.container("sidecar", "apply"):
+        sidecar = Sidecar.of({"CAPTF_SIDECAR": str(tree.root / "tmp" / "sidecar.json")}, wait=60)
+        sidecar.call("POST", "/state/open")
+    assert tree.server.requests.select(resource="secrets")
 
 
 def test_runner_as_pid_1_forwards_a_signal_once(tree: Tree) -> None:
@@ -147,13 +167,18 @@ def test_runner_as_pid_1_forwards_a_signal_once(tree: Tree) -> None:
 
 
 @pytest.mark.parametrize("command", ["sidecar", "run"])
-@pytest.mark.parametrize("unpacking", ["staticx-*", "staticx-*/captf-runner"], ids=["start", "end"])
-def test_sigterm_stops_pid_1_while_it_unpacks_itself(tree: Tree, command: str, unpacking: str) -> None:
+def test_sigterm_stops_pid_1_while_it_starts(tree: Tree, command: str) -> None:
     with tree.container(command, "apply") as container:
-        # A pause between the checks could miss the whole phase.
-        while not any((tree.root / "tmp").glob(unpacking)):
+        # A pause between the checks could miss the start of the interpreter.
+        while not any(map(is_runner_with_a_handler, children_of(container.pid))):
             assert container.poll() is None
         stop(container)
+
+
+def is_runner_with_a_handler(pid: int) -> bool:
+    status = dict(line.split(":\t", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
+    # Python's own first handler is that of SIGINT.
+    return status["Name"] == "runner" and bool(int(status["SigCgt"], 16) >> (signal.SIGINT - 1) & 1)
 
 
 def test_copy_fits_the_memory_limit_of_the_init_container(tmp_path: Path, runner: Path) -> None:
@@ -173,10 +198,15 @@ def test_copy_fits_the_memory_limit_of_the_init_container(tmp_path: Path, runner
     )
 
 
-def test_runtime_environment_has_no_bootstrap_variables(tmp_path: Path, runner: Path) -> None:
+def test_variables_for_other_programs_are_ignored_and_passed_on(tmp_path: Path, runner: Path) -> None:
     image = FakeImage(tmp_path)
     image.runner = [str(runner)]
-    image.environ |= {"LD_LIBRARY_PATH": "/mine", "A": "1"}
+    image.environ |= {
+        "LD_LIBRARY_PATH": "/mine",
+        "PYTHONHOME": "/mine",
+        "PYTHONIOENCODING": "x",
+        "LC_ALL": "x",
+    }
     assert image.run("refresh").exit == 0
     with pytest.raises(ConnectionRefusedError):  # The sidecar must not outlive the test.
         socket.create_connection((HOST, Sidecar.of(image.environ).port)).close()
@@ -184,6 +214,7 @@ def test_runtime_environment_has_no_bootstrap_variables(tmp_path: Path, runner: 
     assert set(seen) - {"PWD", "SHLVL", "_", "OLDPWD"} == {
         *image.environ,
         "PYTHONPATH",
+        "TF_DISABLE_PLUGIN_TLS",
         "TF_LOG_SDK",
         "TF_LOG_SDK_FRAMEWORK",
         "HOME",

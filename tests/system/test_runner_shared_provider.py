@@ -60,9 +60,9 @@ data "local_command" "nested" {
   arguments = ["-c", "env >>../../nested-environment"]
 }
 """
-# Only Terraform passes a certificate.
+# Only Terraform passes a range of ports.
 PROGRAM = """#!/bin/sh
-starter=${{PLUGIN_CLIENT_CERT:+terraform}}
+starter=${{PLUGIN_MIN_PORT:+terraform}}
 echo "${{starter:-runner}} $$" >>{folder}/starts
 {{ pwd; env; }} >{folder}/environment-${{starter:-runner}}
 rm -f api

@@ -25,6 +25,7 @@ from captf_controllers.api.workspace import (
 )
 from captf_controllers.jobs.security import unsafe_container_settings, unsafe_pod_settings, without_settings
 from captf_controllers.ledger.access import JobEnvironment
+from captf_controllers.runner.flags import PLUGIN_TLS_VARIABLE
 from captf_runtime.objects import Object
 
 RESERVED_ENV: Final = frozenset({"HOME", "TMPDIR", "CHECKPOINT_DISABLE", "CAPTF_SIDECAR"})
@@ -83,7 +84,7 @@ class EffectivePolicy:
 
 def is_reserved_env(name: str) -> bool:
     """Return whether CAPTF reserves this environment variable name, so that `spec.jobs.env` cannot set it."""
-    return name in RESERVED_ENV or name.startswith(_RESERVED_ENV_PREFIXES)
+    return name in RESERVED_ENV or (name.startswith(_RESERVED_ENV_PREFIXES) and name != PLUGIN_TLS_VARIABLE)
 
 
 def merge_policies(*levels: JobPolicy | None) -> EffectivePolicy:

@@ -57,7 +57,7 @@ def _run(settings: Settings, leading: Sequence[str], arguments: Sequence[str]) -
     # These imports are deferred because `copy` does not need them and runs with a low memory limit.
     from captf_controllers.runner import run
     from captf_controllers.runner.report import document
-    from captf_controllers.runner.terraform import process, workspace
+    from captf_controllers.runner.terraform import process
 
     interruption = process.Interruption()
     interruption.install()
@@ -77,8 +77,7 @@ def _run(settings: Settings, leading: Sequence[str], arguments: Sequence[str]) -
             settings.result, document.Result(settings.op, settings.image, error=failure), log
         )
         return _usage_error(problem)
-    environ = workspace.original_environment(os.environ) if executable.is_frozen() else os.environ
-    return run.execute(settings, environ, interruption, log)
+    return run.execute(settings, os.environ, interruption, log)
 
 
 def _sidecar(settings: Settings, leading: Sequence[str], arguments: Sequence[str]) -> int:
@@ -100,7 +99,7 @@ def _sidecar(settings: Settings, leading: Sequence[str], arguments: Sequence[str
 def _copy(destination: str, settings: Settings) -> int:
     log = Log(settings.log_level, settings.log_format)
     try:
-        executable.copy_to(destination, os.environ)
+        executable.copy_to(destination)
     except OSError as error:
         log.error(
             "the runner cannot be copied", path=str(error.filename or destination), reason=error.strerror

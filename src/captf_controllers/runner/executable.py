@@ -6,7 +6,6 @@ import os
 import shlex
 import shutil
 import sys
-from collections.abc import Mapping
 from pathlib import Path
 
 from captf_controllers import __version__
@@ -25,11 +24,10 @@ def describe() -> str:
     return f"{NAME} {__version__} ({build}, Python {sys.version.split()[0]}, {os.uname().machine})"
 
 
-def copy_to(destination: str, environ: Mapping[str, str]) -> None:
+def copy_to(destination: str) -> None:
     """Copy the executable that started this process to `destination`, with mode 0755.
 
-    For a self-extracting build this is the outer file, not the unpacked content. A runner that was started from
-    source writes a shell script that runs the same source with the same interpreter.
+    A runner that was started from source writes a shell script that runs the same source with the same interpreter.
 
     Raises:
         OSError: the executable cannot be read or the destination cannot be written.
@@ -38,7 +36,7 @@ def copy_to(destination: str, environ: Mapping[str, str]) -> None:
     temporary = target.with_name(f".{target.name}.{os.getpid()}")
     try:
         if is_frozen():
-            shutil.copyfile(environ.get("STATICX_PROG_PATH") or sys.executable, temporary)
+            shutil.copyfile(sys.executable, temporary)
         else:
             temporary.write_bytes(_launcher().encode())
         temporary.chmod(0o755)

@@ -36,7 +36,13 @@ from captf_controllers.runner.service_account import ApiError, service_account_d
 from captf_controllers.runner.terraform.arguments import declare_constants, rejects_arguments
 from captf_controllers.runner.terraform.credential_variables import set_variables
 from captf_controllers.runner.terraform.encryption import encryption_warning
-from captf_controllers.runner.terraform.layout import LayoutError, check_module, check_role, check_runtime
+from captf_controllers.runner.terraform.layout import (
+    LayoutError,
+    check_module,
+    check_role,
+    check_runtime,
+    is_plain_runtime,
+)
 from captf_controllers.runner.terraform.missing_token import explain_missing_token
 from captf_controllers.runner.terraform.process import Interruption
 from captf_controllers.runner.terraform.runtime import Runtime
@@ -68,6 +74,8 @@ def execute(settings: Settings, environ: Mapping[str, str], interruption: Interr
         # The message of an unexpected error may contain secrets, so only its type is reported.
         text = f"the runner failed with an unexpected {type(error).__name__}"
         result.error = Failure("step", runtime.current if runtime else "prepare", text)
+    if runtime and not result.runtime_version:
+        result.runtime_version = runtime.printed_version
     # The result is written before the last log line, because the grace period may be short.
     written = write_result(settings.result, result, log, redactor.redact)
     save_debug_log(Path(settings.workdir, DEBUG_LOG_FILE), redactor.redact, environ, log)
@@ -177,18 +185,25 @@ def _reject_restored_job(run: Run) -> None:
 def _announce(run: Run) -> None:
     op, image = run.settings.op, run.settings.image
     description = f"Run of {op} with {image or 'an unnamed image'}"
-    if op in ("refresh", "drift") and run.verification.wanted:
-        # Checks are frequent, so they skip the command `version`. `Run.verify` finds the version in their plan.
+    if _steps_report_version(run):
         run.log.info("run started", op=op, image=image, runtime="runtime version not read yet")
         run.post_event("RunStarted", description)
-        return
-    run.result.runtime_version = run.runtime.version()
-    runtime = f"runtime version {run.result.runtime_version or 'unknown'}"
-    run.log.info("run started", op=op, image=image, runtime=runtime)
-    run.post_event("RunStarted", f"{description}, {runtime}")
+    else:
+        run.result.runtime_version = run.runtime.version()
+        runtime = f"runtime version {run.result.runtime_version or 'unknown'}"
+        run.log.info("run started", op=op, image=image, runtime=runtime)
+        run.post_event("RunStarted", f"{description}, {runtime}")
     if op == "apply" and (note := encryption_warning(run.settings.module)):
         run.log.warning(note)
         post(run.settings, "EncryptionIgnored", note, run.environ, run.log, warning=True)
+
+
+def _steps_report_version(run: Run) -> bool:
+    """Return whether the Job can skip the command `version`, which costs as much as the start of any other command."""
+    if run.settings.op in ("refresh", "drift"):
+        return run.verification.wanted  # `Run.verify` finds the version in the plan.
+    # The `-json` output has the version, unless a wrapper filters it.
+    return run.settings.op in ("apply", "destroy") and is_plain_runtime(run.settings.command)
 
 
 def _use_credential_keys(run: Run) -> None:

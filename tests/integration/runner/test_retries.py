@@ -1,24 +1,27 @@
-"""The retry policy of the sidecar's requests to the API server, in virtual time."""
+"""The connections and the retry policy of the sidecar's requests to the API server, in virtual time."""
 
 from __future__ import annotations
 
 import socket
 import threading
 from collections.abc import Iterator
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from pathlib import Path
 from socketserver import TCPServer
 from types import SimpleNamespace
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from hack.sidecar_api import api_access
 
-from captf_controllers.runner import service_account
-from captf_controllers.runner.service_account import ApiError, ServiceAccount
+from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.sidecar import api_client
+from captf_controllers.runner.sidecar.api_client import ServiceAccount
 from captf_runtime.testing.fake import FakeApiServer
 from captf_runtime.testing.faults import Match, forbidden, internal_error, too_many_requests
 from captf_runtime.testing.front.certificates import new_ca
+from captf_runtime.testing.waiting import eventually
 
 
 @pytest.fixture
@@ -26,7 +29,7 @@ def slept(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """Return the delays between the attempts, which take no real time."""
     delays: list[float] = []
     clock = SimpleNamespace(sleep=delays.append, monotonic=lambda: sum(delays))
-    monkeypatch.setattr(service_account, "time", clock)
+    monkeypatch.setattr(api_client, "time", clock)
     return delays
 
 
@@ -65,9 +68,37 @@ def test_request_is_retried(
         server.faults.add(Match(), fault, times=times)
         account = ServiceAccount.of(api_access(server, tmp_path))
         account.retry_until = 60
-        with pytest.raises(ApiError) if fails else nullcontext():
+        with closing(account), pytest.raises(ApiError) if fails else nullcontext():
             read_namespace(account)
     assert slept == delays
+
+
+@pytest.mark.parametrize(
+    ("between", "connections"),
+    [("nothing", 1), ("not found", 1), ("long pause", 2), ("closed by the server", 2), ("server error", 2)],
+)
+def test_connection_is_reused_while_it_is_reliable(
+    tmp_path: Path, slept: list[float], monkeypatch: pytest.MonkeyPatch, between: str, connections: int
+) -> None:
+    with (
+        FakeApiServer(tls=True) as server,
+        closing(ServiceAccount.of(api_access(server, tmp_path))) as account,
+    ):
+        handshakes = Mock(wraps=account.tls.wrap_socket)
+        monkeypatch.setattr(account.tls, "wrap_socket", handshakes)
+        read_namespace(account)
+        if between == "long pause":
+            slept.append(6)
+        elif between == "closed by the server":
+            server.drop_connections()
+            eventually(lambda: server.open_connections == 0)
+        elif between != "nothing":
+            if between == "server error":
+                server.faults.add(Match(), internal_error(), times=1)
+            with pytest.raises(ApiError):
+                account.request("GET", "/api/v1/namespaces/absent", about="the namespace", timeout=120)
+        read_namespace(account)  # `retry_until` has passed, so an attempt on a closed connection would fail.
+    assert handshakes.call_count == connections
 
 
 def test_first_request_waits_for_the_network_of_the_pod(
@@ -85,11 +116,12 @@ def test_first_request_waits_for_the_network_of_the_pod(
 
         account.port = blocked_port
         with monkeypatch.context() as patch:
-            patch.setattr(service_account.time, "sleep", sleep)
+            patch.setattr(api_client.time, "sleep", sleep)
             read_namespace(account)
         assert sum(slept) == 45
 
         slept.clear()
+        account.close()
         account.port = blocked_port
         with pytest.raises(ApiError):
             read_namespace(account)

@@ -7,6 +7,9 @@ import sys
 from pathlib import Path
 
 import pytest
+from hack.runner import debian
+from hack.runner.errors import BuildError
+from hack.runner.modules import find_modules
 from tests.support.fake_runtime import SOURCE, runner
 
 from captf_controllers import __version__
@@ -21,24 +24,13 @@ def test_copied_runner_is_executable(tmp_path: Path) -> None:
     assert destination.stat().st_mode & 0o777 == 0o755
     assert os.listdir(destination.parent) == ["runner"]
     process = subprocess.run([destination, "--version"], env={}, check=True, capture_output=True, text=True)
-    assert process.stdout.strip() == executable.describe()
+    assert process.stdout == runner("version").stdout != ""
 
 
 def test_copy_error_names_the_destination(tmp_path: Path) -> None:
     process = runner("copy", f"{tmp_path}/missing/runner")
     assert process.returncode == 1
     assert "missing" in process.stderr
-
-
-def test_frozen_runner_copies_its_outer_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    outer = tmp_path / "outer"
-    outer.write_bytes(b"the whole executable")
-    monkeypatch.setattr(sys, "frozen", True, raising=False)
-    executable.copy_to(str(tmp_path / "copy"), {"STATICX_PROG_PATH": str(outer)})
-    assert (tmp_path / "copy").read_bytes() == b"the whole executable"
-    monkeypatch.setattr(sys, "executable", str(outer))
-    executable.copy_to(str(tmp_path / "second"), {})
-    assert (tmp_path / "second").read_bytes() == b"the whole executable"
 
 
 def sources_in_the_build_stage() -> dict[str, Path]:
@@ -60,7 +52,43 @@ def test_runner_imports_only_the_standard_library_and_what_its_build_stage_copie
         for name in re.findall(
             r"^ *(?:from|import) ([\w.]+)(?: import |$)", source.read_text(), re.MULTILINE
         ):
-            assert name in sources or name.split(".")[0] in sys.stdlib_module_names
+            assert name in sources or name.split(".")[0] in {*sys.stdlib_module_names, "_prctl"}
+
+
+@pytest.mark.parametrize(
+    ("statement", "named"),
+    [
+        ("import _lsprof", "_lsprof"),  # a shared library
+        ("from importlib import metadata", "importlib.metadata"),  # left out
+        ("import msgspec", "msgspec"),
+    ],
+)
+def test_build_rejects_a_late_import_of_an_absent_module(tmp_path: Path, statement: str, named: str) -> None:
+    package = tmp_path / "captf_controllers" / "runner"
+    package.mkdir(parents=True)
+    (package / "__main__.py").write_text(f"def rare_path():\n    {statement}\n")
+    with pytest.raises(BuildError, match=named):
+        find_modules(tmp_path)
+
+
+def test_dockerfile_installs_the_packages_of_the_build() -> None:
+    assert " ".join(debian.PACKAGES) in (SOURCE.parent / "Dockerfile").read_text()
+
+
+@pytest.mark.parametrize(
+    ("module", "forbidden"),
+    [
+        ("run", {"email", "http.client", "http.server", "ssl", "urllib.request"}),
+        ("sidecar.server", {"captf_controllers.runner.plan", "subprocess", "urllib.request", "zipfile"}),
+    ],
+)
+def test_process_does_not_import_what_it_never_uses(module: str, forbidden: set[str]) -> None:
+    """Every Job pays for each import. `make bench-small-job` shows the cost."""
+    imports = f"import sys, captf_controllers.runner.cli, captf_controllers.runner.{module}"
+    command = [sys.executable, "-Sc", f"{imports}; print(*sys.modules)"]
+    imported = subprocess.check_output(command, env={"PYTHONPATH": str(SOURCE)}, text=True).split()
+    assert f"captf_controllers.runner.{module}" in imported
+    assert forbidden.intersection(imported) == set()
 
 
 def test_runner_reports_the_project_version() -> None:

@@ -12,7 +12,6 @@ from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_controllers.runner.terraform.workspace import (
     PrepareError,
     Workspace,
-    original_environment,
     prepare,
 )
 
@@ -87,8 +86,13 @@ def test_environment_is_forced_and_filtered(tmp_path: Path) -> None:
     others = ["HOME", "TF_VAR_x", "TF_CLI_CONFIG_FILE", "TF_DATA_DIR", "KUBE_CONFIG_PATH"]
     forced = {"HOME": f"{tmp_path}/work", "TF_DATA_DIR": f"{tmp_path}/work/.terraform"}
     forced |= {"TF_LOG_SDK": "off", "TF_LOG_SDK_FRAMEWORK": "off", "USER": "nonroot"}
+    forced["TF_DISABLE_PLUGIN_TLS"] = "1"
     found = prepared(tmp_path, **dict.fromkeys(kept + others, "x")).environment
     assert found == dict.fromkeys(kept, "x") | forced
+
+
+def test_empty_value_from_the_user_keeps_tls_for_providers(tmp_path: Path) -> None:
+    assert prepared(tmp_path, TF_DISABLE_PLUGIN_TLS="").environment["TF_DISABLE_PLUGIN_TLS"] == ""
 
 
 def test_user_name_from_the_image_or_the_credentials_is_kept(tmp_path: Path) -> None:
@@ -106,9 +110,3 @@ def test_temporary_directory_and_the_configuration_of_a_mirror_are_private(tmp_p
 def test_error_names_the_missing_config_directory(tmp_path: Path) -> None:
     with pytest.raises(PrepareError, match="gone"):
         prepare(Settings(config=f"{tmp_path}/gone", workdir=str(tmp_path)), {}, Log())
-
-
-def test_environment_before_the_bootstrap_is_restored() -> None:
-    added = dict.fromkeys(["_PYI_ARCHIVE_FILE", "_MEIPASS2", "STATICX_PROG_PATH", "LD_LIBRARY_PATH"], "/x")
-    assert original_environment(added | {"A": "1"}) == {"A": "1"}
-    assert original_environment(added | {"LD_LIBRARY_PATH_ORIG": "/mine"}) == {"LD_LIBRARY_PATH": "/mine"}

@@ -17,7 +17,8 @@ from captf_controllers.json_paths import at, json_object, list_at, text_at
 from captf_controllers.runner import keys, origin
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.report import attachments, events
-from captf_controllers.runner.service_account import ApiError, ServiceAccount, path_of
+from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.sidecar.api_client import ServiceAccount, path_of
 from captf_controllers.text import truncate
 
 REPORTS = ("plan", "log", "debug")

@@ -25,7 +25,8 @@ from typing import Any, NamedTuple
 
 from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
-from captf_controllers.runner.service_account import ApiError, ServiceAccount
+from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.sidecar.api_client import ServiceAccount
 from captf_controllers.runner.sidecar.client import HOST, RETRY_HEADER, VARIABLE, Sidecar
 from captf_controllers.runner.sidecar.records import REPORTS, Records
 from captf_controllers.runner.sidecar.state_lock import StateLock, StateLockedError

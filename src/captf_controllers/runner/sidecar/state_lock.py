@@ -12,7 +12,8 @@ from typing import Any
 
 from captf_controllers.json_paths import json_object, text_at
 from captf_controllers.runner import keys
-from captf_controllers.runner.service_account import ApiError, path_of
+from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.sidecar.api_client import path_of
 from captf_controllers.runner.sidecar.state_secrets import StateSecrets
 from captf_controllers.text import truncate
 

@@ -11,7 +11,8 @@ from typing import Any
 from urllib.parse import quote
 
 from captf_controllers.runner import keys
-from captf_controllers.runner.service_account import ApiError, ServiceAccount, path_of
+from captf_controllers.runner.service_account import ApiError
+from captf_controllers.runner.sidecar.api_client import ServiceAccount, path_of
 from captf_controllers.runner.state.chunks import unpack
 from captf_controllers.runner.state.restoration import MAX_STORED_BYTES, parse_state
 

@@ -12,15 +12,25 @@ Invariants:
 
 from __future__ import annotations
 
-import ctypes
 import os
 import selectors
 import signal
 import subprocess
+import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+
+try:
+    # Only the static executable has this module, and it has no ctypes. See hack/runner/main.c.
+    from _prctl import set_parent_death_signal  # type: ignore[import-not-found]
+except ModuleNotFoundError:
+    import ctypes
+
+    def set_parent_death_signal(number: int) -> None:
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, number, 0, 0, 0)
+
 
 STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
@@ -218,9 +228,9 @@ def _forward_ready(selector: selectors.BaseSelector, timeout: float) -> None:
 
 
 def _die_with_parent() -> None:
-    """Ask Linux to kill this process when the runner dies. Do nothing where `prctl` is not available."""
-    if prctl := getattr(_LIBC, "prctl", None):
-        prctl(_PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
+    """Ask Linux to kill this process when the runner dies. Do nothing on another system."""
+    if sys.platform == "linux":
+        set_parent_death_signal(signal.SIGKILL)
 
 
 def _kill_group(child: subprocess.Popen[bytes]) -> None:
@@ -247,9 +257,3 @@ def _forward(descriptor: int, sink: Callable[[bytes], None], *, at_end: bool = F
     if data:
         sink(data)
     return bool(data)
-
-
-try:
-    _LIBC: ctypes.CDLL | None = ctypes.CDLL(None, use_errno=True)
-except OSError:  # a statically linked interpreter has no library to open
-    _LIBC = None

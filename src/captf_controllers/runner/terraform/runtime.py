@@ -53,6 +53,8 @@ class Runtime:
     mounted_secrets: MountedSecrets
     current: str = "prepare"
     ended: Exit | None = None
+    #: The version in the `-json` output of a step, or "".
+    printed_version: str = ""
     shared_provider: Callable[[], Companion | None] | None = None
     register_state_secrets: Callable[[], bool] = lambda: False
 
@@ -146,6 +148,8 @@ class Runtime:
         # After a crash, the state may lack the resources that the command has created.
         held.release(lambda: self.register_state_secrets() and not self.crashed)
         stderr.close()
+        if ui is not None and ui.version:
+            self.printed_version = truncate(ui.version, MAX_VERSION_BYTES)
         self.steps.append(Step(name, ended.recorded, ended.seconds))
         accepted = (0, 2) if "-detailed-exitcode" in arguments else (0,)
         if ended.code in accepted:
