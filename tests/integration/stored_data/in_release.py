@@ -13,7 +13,13 @@ from pathlib import Path
 
 from tests.chaos import actions, starting_points
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF
+from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF
+from tests.chaos.fleet import PLAIN_VMS, WITH_MACS, Fleet
+from tests.chaos.test_account_groups import apply_with_key
+from tests.chaos.test_host_maintenance import migrate
+from tests.chaos.test_missed_members import hide_running_member
+from tests.chaos.test_notes import leave_running
+from tests.chaos.test_workflows import check
 from tests.integration.backup.test_restore import add_claim
 from tests.support import situations
 from tests.support.backup_site import Site
@@ -95,16 +101,67 @@ def single_objects() -> Iterator[tuple[str, Object]]:
                 yield f"{kind}: {name}", snapshot(harness)
 
 
-def whole_cluster() -> Object:
-    """Run the simulation, whose Jobs report what they find. It rotates the key, and one machine loses its disk."""
-    with CheckedEnvironment() as env:
-        starting_points.reset(env, starting_points.all_ready_with_parts)
-        actions.replace_key(env, CLUSTER_REF, actions.HOME_ACCOUNT)
-        actions.delete_by_hand(env, MACHINE_REF, "disk")
-        for ref in ALL_REFS:
-            actions.request_run(env, ref, "refresh", "1")
-        actions.run_normally(env)
-        return snapshot(env)
+def rotated_key_and_missing_disk(env: CheckedEnvironment) -> None:
+    starting_points.reset(env, starting_points.all_ready_with_parts)
+    actions.replace_key(env, CLUSTER_REF, actions.HOME_ACCOUNT)
+    actions.delete_by_hand(env, MACHINE_REF, "disk")
+    for ref in ALL_REFS:
+        actions.request_run(env, ref, "refresh", "1")
+    actions.run_normally(env)
+
+
+def moved_vm(env: CheckedEnvironment) -> None:
+    """No Job finds the VM of the first of two machines, and its Node has stayed Ready for ten minutes."""
+    fleet = Fleet(env, PLAIN_VMS, size=2)
+    migrate(fleet, fleet.machines[0])
+    check(fleet, fleet.machines[0])
+
+
+def moved_member(env: CheckedEnvironment) -> None:
+    """The same for the first of a pool's two members."""
+    fleet = Fleet(env, PLAIN_VMS, size=0, members=2)
+    migrate(fleet, fleet.members[0])
+    check(fleet, fleet.members[0])
+
+
+def missed_member(env: CheckedEnvironment) -> None:
+    """A check has missed the first of a pool's two members while it was off. Its Node is Ready again."""
+    fleet = Fleet(env, PLAIN_VMS, size=0, members=2)
+    hide_running_member(fleet, fleet.members[0])
+
+
+def note(env: CheckedEnvironment) -> None:
+    """The first of two machines was deleted, and its destroy did not find its VM."""
+    fleet = Fleet(env, WITH_MACS, size=2)
+    leave_running(fleet, fleet.machines[0])
+
+
+def other_account_group(env: CheckedEnvironment) -> None:
+    """The machine was created with the key of another account than its cluster and the pool. The first key is back."""
+    starting_points.reset(env, starting_points.machine_and_pool_applying)
+    actions.finish_job(env, POOL_REF, "succeeded")
+    apply_with_key(env, MACHINE_REF, actions.OTHER_ACCOUNT)
+    env.settle(*MACHINE_REF)
+    actions.replace_key(env, CLUSTER_REF, actions.HOME_ACCOUNT)
+    actions.run_normally(env)
+
+
+#: The situations of the simulation, whose Jobs report what they find.
+SIMULATED: dict[str, Callable[[CheckedEnvironment], None]] = {
+    "rotated key and missing disk": rotated_key_and_missing_disk,
+    "moved VM": moved_vm,
+    "moved member": moved_member,
+    "missed member": missed_member,
+    "note": note,
+    "other account group": other_account_group,
+}
+
+
+def whole_clusters() -> Iterator[tuple[str, Object]]:
+    for name, situation in SIMULATED.items():
+        with CheckedEnvironment() as env:
+            situation(env)
+            yield name, snapshot(env)
 
 
 def back_up(folder: Path) -> None:
@@ -123,5 +180,5 @@ def back_up(folder: Path) -> None:
 if __name__ == "__main__":
     assert Path(captf_controllers.__file__).is_relative_to(Path.cwd()), "the release was not imported"
     back_up(Path(sys.argv[1]))
-    recorded = dict(single_objects()) | {"rotated key and missing disk": whole_cluster()}
+    recorded = dict(single_objects()) | dict(whole_clusters())
     json.dump(recorded, sys.stdout, sort_keys=True)

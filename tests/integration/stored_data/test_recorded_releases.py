@@ -25,7 +25,8 @@ from tests.support.releases import RELEASES
 from tests.support.steps import Step, do
 
 from captf_controllers.api import labels
-from captf_controllers.api.kinds import ALL_KINDS, OWNER_KINDS, TERRAFORM_PLAN
+from captf_controllers.api.annotations import REMEDIATE_MACHINE, SKIP_REMEDIATION
+from captf_controllers.api.kinds import ALL_KINDS, MACHINE, OWNER_KINDS, TERRAFORM_PLAN
 from captf_runtime.objects import (
     JOB,
     LEASE,
@@ -35,6 +36,7 @@ from captf_runtime.objects import (
     SECRET,
     SERVICE_ACCOUNT,
     Object,
+    annotations_of,
     is_deleting,
     labels_of,
     name_of,
@@ -225,12 +227,13 @@ def test_destroy_that_ended_during_the_upgrade_releases_the_object(case: Case, v
     assert_destroyed(case)
 
 
-def test_retained_state_has_no_age_and_can_be_destroyed(captf: CommandLine, case: Case, version: str) -> None:
+def test_retained_state_is_listed_and_can_be_destroyed(captf: CommandLine, case: Case, version: str) -> None:
     load(case.harness, version, f"{case.kind}: retained state found")
     case.remove_owner()
     case.delete(keep=False)
     case.settle()
-    assert "Retained since: unknown" in captf.run("state", "retained").text
+    has_age = "Retained since: unknown" not in captf.run("state", "retained").text
+    assert has_age == (version in since("v0.12.0"))
     result = captf.on(case, "state destroy --yes")
     assert result.code == 0, result.text
     case.settle()
@@ -276,6 +279,43 @@ def test_rotated_key_and_missing_disk_replace_no_machine(harness: Harness, versi
         emptied = state_secrets.document(serial=state["serial"] + 1, resources=0, lineage=state["lineage"])
         harness.write_state(case.kind, case.name, payload=state_secrets.payload(emptied))
         assert_destroyed(case)
+
+
+def settle_all(harness: Harness) -> None:
+    for kind in KINDS.values():
+        for obj in harness.reader.list(kind, TEAM):
+            harness.settle(kind.kind, name_of(obj))
+
+
+@pytest.mark.parametrize("version", since("v0.12.0"))
+@pytest.mark.parametrize(
+    "situation", ["moved VM", "moved member", "missed member", "note", "other account group"]
+)
+def test_upgrade_releases_no_vm_that_a_job_has_not_found(
+    harness: Harness, version: str, situation: str
+) -> None:
+    def machines() -> dict[str, tuple[bool, bool, bool]]:
+        return {
+            name_of(one): (
+                is_deleting(one),
+                REMEDIATE_MACHINE in annotations_of(one),
+                SKIP_REMEDIATION in annotations_of(one),
+            )
+            for one in harness.reader.list(MACHINE, TEAM)
+        }
+
+    load(harness, version, situation)
+    before = states_and_changes(harness), machines()
+    settle_all(harness)
+    assert (states_and_changes(harness), machines()) == before
+
+
+@pytest.mark.parametrize("version", since("v0.12.0"))
+def test_note_still_names_its_vm(captf: CommandLine, harness: Harness, version: str) -> None:
+    load(harness, version, "note")
+    (note,) = captf.run("state", "not-found", "-o", "json").json
+    (vm,) = note["resources"]
+    assert (note["kind"], note["name"], vm["name"], bool(vm["id"])) == ("TerraformMachine", "m1", "m1", True)
 
 
 def test_crds_accept_and_keep_every_stored_field(version: str) -> None:
