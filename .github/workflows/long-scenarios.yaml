@@ -19,14 +19,14 @@ jobs:
       matrix:
         stage: [simulated-nodes, upgrades, long-scenarios, newest-kubernetes, previous-cluster-api, newest-python]
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # The upgrade scenario rebuilds the released commits.
-      - uses: hashicorp/setup-terraform@v3
+      - uses: hashicorp/setup-terraform@v4
         with:
           terraform_version: 1.11.4
           terraform_wrapper: false
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
           init-shell: none
@@ -43,7 +43,7 @@ jobs:
       - if: failure()
         run: sudo chown --recursive "$USER" .e2e
       - if: failure()
-        uses: actions/upload-artifact@v4
+        uses: actions/upload-artifact@v7
         with:
           name: ${{ matrix.stage }}-logs
           path: .e2e
