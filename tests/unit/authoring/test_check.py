@@ -305,3 +305,16 @@ def test_missing_extra_is_reported_with_the_install_command(monkeypatch: pytest.
 @pytest.mark.parametrize("platform", ["libvirt", "proxmox"])
 def test_ready_modules_follow_the_contract(platform: str, role: str) -> None:
     assert check(EXAMPLES / platform / role, "--strict --ignore stored-bootstrap-data")[0] == 0
+
+
+@pytest.mark.parametrize(
+    ("body", "is_reported"),
+    [
+        ("provisioner local-exec { when = destroy }", True),
+        ("lifecycle { prevent_destroy = true }", True),
+        ("provisioner local-exec { when = create }", False),
+    ],
+)
+def test_file_that_jobs_do_not_restore_is_reported(tmp_path: Path, body: str, is_reported: bool) -> None:
+    found = findings(tmp_path, {"z.tf": f"resource local_file a {{\n{body}\n}}"})
+    assert ("z.tf:2 warning local-file" in found) == is_reported

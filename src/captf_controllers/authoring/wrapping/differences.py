@@ -78,8 +78,8 @@ def _local_files(module: Module) -> _Warnings:
     for resource_type in ("local_file", "local_sensitive_file"):
         for block in module.files.find("resource", resource_type, "*"):
             message = (
-                f"The file of {resource_type}.{block.name} is lost when a Job ends, and each apply creates it again. "
-                "Replace it with an output, and delete the existing file so that it is not packed."
+                f"The file of {resource_type}.{block.name} exists only in the Jobs, so you can no longer read it. "
+                "If you need it, add an output. Delete the existing file so that it is not packed."
             )
             yield block.place, message
     for backend in module.files.find("data", "terraform_remote_state", "*", "backend"):

@@ -22,10 +22,11 @@ from captf_controllers.runner.redaction import add_state
 from captf_controllers.runner.report.document import Failure, Step
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
+from captf_controllers.runner.state.local_files import restore_files
 from captf_controllers.runner.state.missing_providers import find_missing_providers
 from captf_controllers.runner.state.state_upload import STATE_TIMEOUT, upload
 from captf_controllers.runner.terraform.runtime import Runtime
-from captf_controllers.runner.terraform.workspace import drop_checksums, write_private
+from captf_controllers.runner.terraform.workspace import configuration_texts, drop_checksums, write_private
 from captf_controllers.text import encoded
 
 _EXPLAIN_TIMEOUT = 2.0
@@ -73,7 +74,7 @@ class Backend:
         write_private(self._root / "main.tf.json", json.dumps(main).encode())
 
     def initialise(self) -> None:
-        """Run `terraform init`. Call `configure` first."""
+        """Run `terraform init`, and write the files of the state again. Call `configure` first."""
         try:
             self.runtime.step(
                 "init", "init", "-input=false", "-no-color", self.settings.lock_timeout_argument
@@ -82,6 +83,9 @@ class Backend:
             self._explain_missing_providers(failure)
             raise
         drop_checksums(self._root)
+        if self.settings.state_lineage:
+            texts = list(configuration_texts(self.settings.module, self.runtime.workspace))
+            restore_files(self._root, texts, self.read, self.log)
 
     def _explain_missing_providers(self, failure: Failure) -> None:
         mirror = Path(self.settings.providers)

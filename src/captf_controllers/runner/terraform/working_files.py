@@ -19,6 +19,11 @@ _RESERVED = re.compile(
 )
 
 
+def is_reserved(relative: Path) -> bool:
+    """Return whether a path in the root module's directory is, or is below, one of Terraform's or the runner's own."""
+    return any(_RESERVED.fullmatch(name) for name in (relative.as_posix(), *relative.parts[:1]))
+
+
 def working_directory(module: Path) -> Path | None:
     """Return the directory that the module's marker file names, or None if it names none inside the module."""
     if not os.path.isfile(module / MARKER_FILE):
@@ -39,7 +44,7 @@ def _copy(source: Path, root: Path, directory: Path) -> None:
     for entry in (source / directory).iterdir():
         relative = directory / entry.name
         target = root / relative
-        if _RESERVED.fullmatch(relative.as_posix()) or os.path.lexists(target):
+        if is_reserved(relative) or os.path.lexists(target):
             continue
         if entry.is_symlink() or entry.stat().st_size > _MAX_COPIED_BYTES:
             target.symlink_to(entry)
