@@ -109,6 +109,7 @@ def event_page() -> str:
         + "\n## Runner events\n\nThe runner emits these events, except in a refresh or drift check, or with\n"
         "`--runner-events=false`:\n\n"
         "- `RunStarted`: the module image has started to run.\n"
+        "- `DestroyWarnings` (Warning): the warnings of a destroy, which may name resources that remain.\n"
         "- `EncryptionIgnored` (Warning): an apply ignores the `encryption` block of its module.\n"
         "- `ReservedEnvDropped` (Warning): keys `TF_*` or `KUBE_*` of the credentials Secret have no effect.\n"
         "- `RunWaiting`: a resource has taken 2, 4, 8, … minutes, or the upload of the state is delayed. The\n"

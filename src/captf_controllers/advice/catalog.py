@@ -101,7 +101,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     ),
     (reasons.APPLY_FAILED, ""): Advice(do.REPLACE_PROVIDER, *_TRY_AGAIN),
     (reasons.APPLY_FAILED, causes.RENAMED): _RENAMED,
-    (reasons.JOB_DEADLINE_EXCEEDED, ""): Advice(*_TRY_AGAIN, *_GIVE_UP),
+    (reasons.JOB_DEADLINE_EXCEEDED, ""): Advice(do.DELETE_LOAD_BALANCERS, *_TRY_AGAIN, *_GIVE_UP),
     (reasons.IMAGE_PULL_FAILED, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.IMAGE_INVALID, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.RUNNER_MISMATCH, ""): Advice(do.RETRY, *do.RETAIN),
@@ -112,7 +112,9 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.INPUTS_TOO_LARGE, ""): Advice(*_NO_DESTROY),
     (reasons.IDENTITY_NOT_ALLOWED, ""): Advice(*do.SHOW_IDENTITY, *_NO_DESTROY),
     **{
-        (reasons.DESTROY_FAILED, cause): Advice(*_TRY_AGAIN, do.OTHER_IMAGE, *_GIVE_UP)
+        (reasons.DESTROY_FAILED, cause): Advice(
+            do.DELETE_LOAD_BALANCERS, *_TRY_AGAIN, do.OTHER_IMAGE, *_GIVE_UP
+        )
         for cause in ("", causes.UNKNOWN_FAILURE)
     },
     (reasons.DESTROY_FAILED, causes.PROTECTED): Advice(*do.LOGS, *do.UNPROTECT, *_GIVE_UP),

@@ -33,6 +33,7 @@ PLACEHOLDERS: Final = frozenset(
         # Jobs
         "job", "operation", "logged_job", "saved_job", "pod_started", "pod_pending", "in_backoff", "lease",
         "lease_holder", "stranded_node", "plan", "can_check", "can_remediate", "failed_addresses",
+        "network_may_be_in_use",
         # A plan that ends VMs
         "is_pool", "in_etcd", "is_provisioned", "tainted_vms", "affected_member",
         # Rejected requests
@@ -373,6 +374,13 @@ _REMOVE = f"captf state rm {_TARGET}"
 _PULL = f"captf state pull {_TARGET} > $name.tfstate"
 _LIST_AND_REMOVE = (f"captf state list {_TARGET}", f"{_REMOVE} ADDRESS")
 _FIND_ADDRESS = "Replace ADDRESS with an address from the list"
+DELETE_LOAD_BALANCERS = Option(
+    f"retry and destroy {_EVERYTHING}, after you have deleted on your platform the load balancers, network interfaces "
+    "and volumes that Kubernetes created for this cluster (a likely cause: a Service of the type LoadBalancer is not "
+    "in the state, and its load balancer keeps the network in use)",
+    f"captf retry {_TARGET}",
+    when="network_may_be_in_use",
+)
 GIVE_UP_RESOURCES = (
     Option(_GIVE_UP, f"{_REMOVE} $failed_addresses", when="can_edit"),
     Option(

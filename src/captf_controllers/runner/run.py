@@ -35,6 +35,7 @@ from captf_controllers.runner.report.events import post
 from captf_controllers.runner.service_account import ApiError, service_account_directory
 from captf_controllers.runner.terraform.arguments import declare_constants, rejects_arguments
 from captf_controllers.runner.terraform.credential_variables import set_variables
+from captf_controllers.runner.terraform.diagnostics import TAIL_LIMIT
 from captf_controllers.runner.terraform.encryption import encryption_warning
 from captf_controllers.runner.terraform.layout import (
     LayoutError,
@@ -47,7 +48,7 @@ from captf_controllers.runner.terraform.missing_token import explain_missing_tok
 from captf_controllers.runner.terraform.process import Interruption
 from captf_controllers.runner.terraform.runtime import Runtime
 from captf_controllers.runner.terraform.workspace import DEBUG_LOG_FILE, prepare
-from captf_controllers.text import join_limited
+from captf_controllers.text import join_limited, truncate
 
 
 def execute(settings: Settings, environ: Mapping[str, str], interruption: Interruption, log: Log) -> int:
@@ -92,6 +93,7 @@ def execute(settings: Settings, environ: Mapping[str, str], interruption: Interr
         report = {
             "job-uid": environ.get(origin.JOB_UID_VARIABLE, ""),
             "time": datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%SZ"),
+            "error": truncate(reason, TAIL_LIMIT),
             # A plan can mark a value as sensitive after an earlier line has logged it.
             "log": redactor.redact(log.tail.text()),
         }

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 from tests.integration.runner.test_state import Pod, pod
+from tests.support.fake_runtime import prints
 from tests.support.modules import write_files
 
 from captf_controllers.runner.redaction import credentials_directory
@@ -51,6 +52,21 @@ def test_waiting_events_are_posted_at_doubling_intervals(pod: Pod) -> None:
     events = pod.client.list(EVENTS_V1, "team-a", label_selector="job-name=captf-m-web-apply-a1-abc123")
     notes = [event["note"] for event in events if event["reason"] == "RunWaiting"]
     assert notes == ["net.a: Still destroying 120", "net.a: Still destroying 240"]
+
+
+def test_warnings_of_a_destroy_become_one_event(pod: Pod) -> None:
+    kept = {"severity": "warning", "summary": "Not deleted", "detail": "It only\nleaves the state."}
+    warnings = [
+        {"severity": "warning", "summary": "Deprecated"},
+        *(kept | {"address": f"disk.{n}"} for n in "ab"),
+    ]
+    pod.image.script("destroy", prints(*({"type": "diagnostic", "diagnostic": one} for one in warnings)))
+    run(pod, "destroy")
+    (event,) = (one for one in events(pod) if one["type"] == "Warning")
+    assert (event["reason"], event["note"]) == (
+        "DestroyWarnings",
+        "The destroy had warnings: disk.a, disk.b: Not deleted: It only leaves the state.; Deprecated",
+    )
 
 
 def test_reserved_keys_of_the_credentials_cause_a_warning(pod: Pod) -> None:

@@ -7,6 +7,8 @@ from pathlib import Path
 import pytest
 from tests.support.fake_runtime import FakeImage, change, prints
 
+from captf_controllers.runner.plan.missing import resource_id
+
 
 @pytest.fixture(params=[("create", "forget"), ("forget", "create")], ids="-".join)
 def image(tmp_path: Path, request: pytest.FixtureRequest) -> FakeImage:
@@ -20,6 +22,7 @@ def test_guarded_replacement_needs_approval_and_is_reported(image: FakeImage) ->
     assert (blocked.error["kind"], blocked.result["plan"]["forget"]) == ("blocked", 1)
     approved = image.run("apply", f"--expect-plan={blocked.result['plan']['hash']}")
     assert (approved.exit, approved.result["forgotten"]) == (0, "disk.a")
+    assert approved.result["forgottenIds"] == [resource_id("disk.a")]
 
 
 @pytest.mark.parametrize(

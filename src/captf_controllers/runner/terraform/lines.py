@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
-OMITTED_LINE = "(a line of more than 1 MiB was left out)"
+OMITTED_LINE = "(a line that is too long was left out)"
+#: The limit for a line of the `-json` output. An error is one line, and may quote a whole response.
+MAX_MESSAGE_BYTES = 16 << 20
 
 
 @dataclass(slots=True)
@@ -17,15 +19,17 @@ class LineSplitter:
 
     on_line: Callable[[str], None]
     limit: int = 1 << 20
-    _pending: bytes = b""
+    _pending: bytearray = field(default_factory=bytearray)
 
     def feed(self, data: bytes) -> None:
-        *lines, rest = (self._pending + data).split(b"\n")
-        self._pending = rest[: self.limit + 1]
-        for line in lines:
+        *ends, rest = data.split(b"\n")
+        for end in ends:
+            line = self._pending + end
+            self._pending.clear()
             self.on_line(
                 OMITTED_LINE if len(line) > self.limit else line.decode(errors="replace").removesuffix("\r")
             )
+        self._pending += rest[: self.limit + 1 - len(self._pending)]
 
     def close(self) -> None:
         """Deliver the text after the last newline. Call this when the stream has ended."""

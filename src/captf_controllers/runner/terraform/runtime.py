@@ -20,7 +20,7 @@ from captf_controllers.runner.terraform import diagnostics
 from captf_controllers.runner.terraform.diagnostics import Diagnostic, UiReader
 from captf_controllers.runner.terraform.held_output import HeldOutput
 from captf_controllers.runner.terraform.layout import check_role, exec_error, explain_unreadable
-from captf_controllers.runner.terraform.lines import Capture, LineSplitter, Tail
+from captf_controllers.runner.terraform.lines import MAX_MESSAGE_BYTES, Capture, LineSplitter, Tail
 from captf_controllers.runner.terraform.process import Companion, Exit, Interruption, run_child
 from captf_controllers.runner.terraform.workspace import Workspace
 from captf_controllers.text import truncate
@@ -119,7 +119,7 @@ class Runtime:
             raise Failure("interrupted", name, f"the run was interrupted before {name} started")
         self.log.info("step started", step=name)
         held = HeldOutput(partial(self._print, "stdout", ui), self.log)
-        stdout = LineSplitter(held.add)
+        stdout = LineSplitter(held.add) if ui is None else LineSplitter(held.add, MAX_MESSAGE_BYTES)
         stderr = self.printer("stderr")
         errors = Tail()
         needs_state_secrets = arguments[0] in ("plan", "apply")
