@@ -15,14 +15,21 @@ from captf_runtime.objects import Object, is_deleting, name_of
 
 
 def check_only_an_edit_adds_an_extra_member(env: CloudEnvironment, reconcile: Reconcile) -> None:
-    """A pool grows beyond its replicas only for a rolling update of an edit, and only by one member."""
+    """A pool grows beyond its replicas only for a rolling update of an edit, and by at most `maxSurge` members.
+
+    It grows by one member until a member with the edit has joined.
+    """
     if (replicas := _replicas(env, reconcile)) is None:
         return
     known = {ref.name for ref in env.cloud.health_checks}  # Each member that has had a Machine.
     added = [one for one in env.stored(TERRAFORM_MACHINE_POOL_MACHINE) if name_of(one) not in known]
     members = _live_members(env)
     if added and len(members) + len(added) > replicas:
-        assert len(members) + len(added) == replicas + 1, f"the pool adds {len(added)} to {members}"
+        spec = (reconcile.before or {})["spec"]
+        working = members & env.ready_machines()
+        has_joined = any(created_sizes(env, ref) <= {spec["variables"].get("size")} for ref in working)
+        limit = spec.get("maxSurge", 1) if has_joined else 1
+        assert len(members) + len(added) <= replicas + limit, f"the pool adds {len(added)} to {members}"
         assert any(_is_due(env, reconcile, ref) for ref in members), "a rollout starts without an edit"
 
 

@@ -54,6 +54,19 @@ def resume(fleet: Fleet, ref: ObjectRef) -> None:
     fleet.env.patch(*POOL_REF, {"spec": {"rolloutStrategy": "RollingUpdate"}})
 
 
+def change_max_surge(fleet: Fleet, ref: ObjectRef) -> None:
+    has_batches = "maxSurge" in fleet.env.get(*POOL_REF)["spec"]
+    fleet.env.patch(*POOL_REF, {"spec": {"maxSurge": None if has_batches else 3}})
+
+
+def roll_out_in_batches(fleet: Fleet, ref: ObjectRef) -> None:
+    """Start a rollout of a pool that is large enough for a batch of several members."""
+    fleet.env.patch(*POOL_REF, {"spec": {"maxSurge": 3}})
+    machine_pool.scale(fleet.env, 4)
+    fleet.run(120)
+    edit(fleet, ref)
+
+
 def rotate_password(fleet: Fleet, ref: ObjectRef) -> None:
     actions.rotate_password(fleet.env, POOL_REF, fleet.env.cloud.next_number())
 
@@ -66,7 +79,8 @@ def scale_in_during_an_outage(fleet: Fleet, ref: ObjectRef) -> None:
 
 
 EVENTS: list[Event] = [
-    *[edit, edit_badly, power_off, rotate_password] * 2,
+    *[edit, edit_badly, power_off, roll_out_in_batches, rotate_password] * 2,
+    change_max_surge,
     crash,
     fail_next_job,
     pause,

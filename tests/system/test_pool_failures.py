@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 
 def create_pool(tenant: Tenant) -> Workload:
-    """Create a pool with one member in each of the failure domains 1 and 2, and wait until it is Ready."""
+    """Create a pool with one member in each of the failure domains 1 and 2, and wait until it has an instance."""
     namespace = tenant.namespace
     tenant.ready_cluster(image=manifests.CLUSTER_IMAGE)
     tenant.ensure(SECRET, manifests.secret("workers-bootstrap", namespace, {"value": "#cloud-config\n{}\n"}))
@@ -36,9 +36,7 @@ def create_pool(tenant: Tenant) -> Workload:
     )
     tenant.ensure(TERRAFORM_MACHINE_POOL, obj)
     pool = Workload(tenant, TERRAFORM_MACHINE_POOL, "workers")
-    # If the first request for a member fails, the pool applies without members and is Ready before it has any.
     pool.wait(lambda stored: stored["spec"].get("providerIDList"), "has an instance")
-    pool.wait_ready()
     return pool
 
 
@@ -63,9 +61,11 @@ def drain(tenant: Tenant, name: str) -> None:
 
 
 @pytest.mark.long
-def test_pool_becomes_ready_with_the_members_that_can_be_created(tenant: Tenant) -> None:
+def test_pool_publishes_the_members_that_can_be_created_and_reports_the_others(tenant: Tenant) -> None:
     tenant.cloud.reject("create", 2, "the zone has no capacity")
     pool = create_pool(tenant)
+    pool.wait_condition("MembersReady", "False/MemberCreationFailed", containing="the zone has no capacity")
+    assert condition(pool.object, "Ready")["status"] == "False"
 
     listed = tenant.client.list(MEMBER, tenant.namespace)
     working, failed = sorted(listed, key=lambda member: member["spec"]["failureDomain"])
@@ -80,6 +80,7 @@ def test_pool_becomes_ready_with_the_members_that_can_be_created(tenant: Tenant)
 def test_member_that_cannot_be_destroyed_stops_no_other_and_is_never_created_again(tenant: Tenant) -> None:
     cloud = tenant.cloud
     pool = create_pool(tenant)
+    pool.wait_ready()
     protected, other = members(tenant)
     cloud.reject("destroy", 1, "the server is protected")
     pool.annotate("cluster.x-k8s.io/paused", "")  # The next apply has all changes.

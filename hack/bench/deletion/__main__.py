@@ -23,7 +23,7 @@ from pathlib import Path
 import click
 
 from hack.bench.deletion.environment import Cost, Environment
-from hack.bench.deletion.workflows import ONE_MACHINE, ROLLOUT, SCENARIOS
+from hack.bench.deletion.workflows import BATCHES, ONE_MACHINE, ROLLOUT, SCENARIOS
 from hack.bench.fleet.control_plane import SERVER_ENVIRONMENT
 from hack.bench.measurement import BenchmarkError
 from hack.bench.server import etcd_version
@@ -76,6 +76,8 @@ def missed_limits(workflow: str, small: Cost, large: Cost) -> Iterator[str]:
     elif workflow == ROLLOUT:
         # Each member needs two applies, whose inputs and state list the whole pool.
         limits = {"requests": limits["requests"]}
+    elif workflow == BATCHES:
+        limits = small.per_machine() | {"requests": limits["requests"]}
     for unit, limit in limits.items():
         if (value := large.per_machine()[unit]) > limit:
             yield f"{workflow}: {value:,.1f} {unit} per machine, limit: {limit:,.1f}"

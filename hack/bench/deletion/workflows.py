@@ -23,6 +23,7 @@ from hack.bench.fleet.simulation import create
 
 ONE_MACHINE = "Delete one machine"
 ROLLOUT = "Roll a pool out"
+BATCHES = "Roll a pool out with `maxSurge: 10%`"
 #: The number of machines that are measured in the workflows that handle one machine at a time.
 SAMPLE = 5
 _POOL = "workers"
@@ -97,6 +98,27 @@ def rescue(env: Environment, size: int) -> Results:
 def pool(env: Environment, size: int) -> Results:
     """Replace the first members of a pool with a new version, and then scale the pool to 0."""
     namespace = "pool"
+    _add_outdated_pool(env, namespace, size)
+    yield ROLLOUT, _roll_out(env, namespace, 1, SAMPLE)
+
+    with env.measure_manager(size) as cost:
+        _patch_spec(env, namespace, MACHINE_POOL, replicas=0)
+        env.wait(
+            "members and Machines",
+            lambda: len(_active_members(env, namespace)) + env.count(namespace, MEMBER, MACHINE),
+        )
+    yield "Scale a pool in", cost
+
+
+def batches(env: Environment, size: int) -> Results:
+    """Replace the first member of a pool, and then two batches of a tenth each."""
+    namespace = "batches"
+    _add_outdated_pool(env, namespace, size)
+    yield BATCHES, _roll_out(env, namespace, "10%", 1 + size // 5)
+
+
+def _add_outdated_pool(env: Environment, namespace: str, size: int) -> None:
+    """Create a pool whose members have an earlier version than its MachinePool, and whose rollout is paused."""
     env.fleet.provision_clusters([namespace])
     create(
         env.client, SECRET, manifests.secret(f"{_POOL}-bootstrap", namespace, {"value": "#cloud-config\n"})
@@ -111,31 +133,30 @@ def pool(env: Environment, size: int) -> Results:
         lambda: 3 * size - env.count(namespace, MEMBER, MACHINE) - _with_node(env, namespace),
         pause=1,
     )
+    _patch_spec(env, namespace, TERRAFORM_MACHINE_POOL, rolloutStrategy="OnDelete")
+    env.settle()
+    _patch_spec(env, namespace, MACHINE_POOL, template={"spec": {"version": "v1.34.3"}})
     env.settle()
 
-    change = partial(_patch_spec, env, namespace)
-    old = _member_names(env, namespace)
-    with env.measure_manager(SAMPLE) as cost:
-        change(MACHINE_POOL, template={"spec": {"version": "v1.34.3"}})
-        env.wait("members to remove", lambda: SAMPLE - len(old - _active_members(env, namespace)), pause=0.05)
-        change(TERRAFORM_MACHINE_POOL, rolloutStrategy="OnDelete")
-        env.wait("surplus members", lambda: env.count(namespace, MEMBER) - size)
-    cost.machines = len(old - _member_names(env, namespace))
-    yield ROLLOUT, cost
 
-    with env.measure_manager(size) as cost:
-        change(MACHINE_POOL, replicas=0)
-        env.wait(
-            "members and Machines",
-            lambda: len(_active_members(env, namespace)) + env.count(namespace, MEMBER, MACHINE),
-        )
-    yield "Scale a pool in", cost
+def _roll_out(env: Environment, namespace: str, max_surge: int | str, count: int) -> Cost:
+    """Continue the rollout of the pool until it has replaced `count` members."""
+    change = partial(_patch_spec, env, namespace, TERRAFORM_MACHINE_POOL)
+    old = _member_names(env, namespace)
+    with env.measure_manager(count) as cost:
+        change(rolloutStrategy=None, maxSurge=max_surge)
+        env.wait("members to remove", lambda: count - len(old - _active_members(env, namespace)), pause=0.05)
+        change(rolloutStrategy="OnDelete")
+        env.wait("surplus members", lambda: env.count(namespace, MEMBER) - len(old))
+    cost.machines = len(old - _member_names(env, namespace))
+    return cost
 
 
 SCENARIOS: dict[str, Callable[[Environment, int], Results]] = {
     "cluster": cluster,
     "rescue": rescue,
     "pool": pool,
+    "batches": batches,
 }
 
 

@@ -230,6 +230,8 @@ def _of_condition(status: WorkspaceStatus, condition: Condition) -> Classificati
     )
     if reason in _RETRIED:
         return _of_failed_job(status, condition.type, found)
+    if reason == reasons.MEMBER_CREATION_FAILED:
+        return found._replace(state="failed", summary=condition.message)
     if reason in reasons.APPROVAL_WAITS:
         return found._replace(state="attention", summary="a plan waits for approval")
     if is_abnormal(condition) and reason not in _TRANSIENT:

@@ -367,11 +367,15 @@ def _decide_and_report(
         return None
 
     due = due_retries(pool, views)
-    changes = scaling_and_rollout.decide(facts, replicas, pool.domains, due)
+    max_surge = scaling_and_rollout.surge_limit(
+        narrow(scope.spec, TerraformMachinePoolSpec).max_surge, replicas
+    )
+    decide = partial(scaling_and_rollout.decide, facts, replicas, pool.domains, due, max_surge=max_surge)
+    changes = decide()
     is_rolling = any(one.outdated == MODULE_CONFIGURATION for one in facts)
     is_paused = is_rolling and bool(changes.add or changes.remove) and _has_unapplied_edit(scope, pool)
     if is_paused:
-        changes = scaling_and_rollout.decide(facts, replicas, pool.domains, due, paused=True)
+        changes = decide(paused=True)
     outdated = [view for view in views if view.stage == "active" and view.changed_setting]
     scope.update_status(stale_members=len(outdated) or None)
     condition = scaling_and_rollout.observe(facts, changes, replicas)

@@ -143,6 +143,9 @@ def set_ready(
     if provisioned and (state := conditions.get(types.STATE_READABLE)) and state.reason in _UNREADABLE_STATE:
         # Unknown, never False: an unreadable state does not harm the infrastructure, but hides its health.
         found.append(_Input(UNKNOWN, state.type, state.message or state.reason))
+    if (members := conditions.get(types.MEMBERS_READY)) and members.reason == reasons.MEMBER_CREATION_FAILED:
+        # The pool's applies succeed, because they leave the failed member out.
+        found.append(_Input(FALSE, members.type, members.message))
     status = min((one.verdict for one in found), key=(FALSE, UNKNOWN, TRUE).index)
     reason = {FALSE: reasons.NOT_READY, UNKNOWN: reasons.READY_UNKNOWN, TRUE: reasons.READY}[status]
     problems = [one for one in found if one.verdict != TRUE]

@@ -49,7 +49,7 @@ def same_json(one: Any, other: Any) -> bool:
 
 
 def check_content(role: Role, spec: Object, before: Object, path: str) -> Iterator[Violation]:
-    """Yield the validation errors in a spec's image reference, rollout strategy, Job settings and variables.
+    """Yield the validation errors in a spec's image reference, rollout settings, Job settings and variables.
 
     The registry is not contacted.
     """
@@ -58,11 +58,12 @@ def check_content(role: Role, spec: Object, before: Object, path: str) -> Iterat
         yield required(f"{path}.source.image", "must be set to the module image")
     elif not is_image_reference(str(image)):
         yield invalid(f"{path}.source.image", NO_IMAGE)
-    if spec.get("rolloutStrategy") and not spec.get("machinePoolMachines"):
-        yield forbidden(
-            f"{path}.rolloutStrategy",
-            "requires machinePoolMachines: true. Without Machines, the module decides which instances it replaces",
-        )
+    for name in ("rolloutStrategy", "maxSurge"):
+        if spec.get(name) and not spec.get("machinePoolMachines"):
+            yield forbidden(
+                f"{path}.{name}",
+                "requires machinePoolMachines: true. Without Machines, the module decides which instances it replaces",
+            )
     yield from check_policies(spec, before, path)
     yield from _check_variables(spec, path, role)
 

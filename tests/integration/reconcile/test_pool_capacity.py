@@ -11,6 +11,7 @@ from tests.support.environment import Harness
 from tests.support.pool_cloud import NO_CAPACITY, CloudPool, Failure
 from tests.support.pool_machines import NAME, POOL
 
+from captf_controllers.advice.classification import classify
 from captf_controllers.api.annotations import REMEDIATE_MACHINE
 from captf_runtime.objects import Object, annotations_of, is_deleting
 
@@ -39,11 +40,30 @@ def test_partly_failed_scale_out_publishes_the_running_instance(harness: Harness
     assert (ready["status"], ready["reason"]) == ("False", "ApplyFailed")
     assert NO_CAPACITY in ready["message"]
     assert pool.condition()[1].startswith(f"The instance of member {failed} could not be created")
-    assert pool.condition("Ready")[0] == "True/Ready"
 
     pool.change(replicas=2)
     pool.run_until_ready(seconds=1)
     assert (pool.zones(), pool.destroyed) == ("aa", [])
+
+
+def test_pool_reports_that_its_new_members_keep_failing(harness: Harness) -> None:
+    pool = CloudPool(harness, "plan")
+    pool.start(1, "a")
+    pool.run_until_ready()
+    pool.full_zones = {"a"}
+    pool.change(replicas=2)
+    pool.run(9, seconds=10)
+    assert pool.condition("ApplyJobSucceeded")[0].startswith("True/")
+    assert pool.condition()[0] == "False/MemberCreationFailed"
+    status, message = pool.condition("Ready")
+    found = classify(harness.get(POOL, NAME))
+    assert (status, found.state) == ("False/NotReady", "failed")
+    assert NO_CAPACITY in message
+    assert NO_CAPACITY in found.summary
+
+    pool.full_zones = set()
+    pool.run_until_ready()
+    assert pool.condition("Ready")[0] == "True/Ready"
 
 
 @pytest.mark.parametrize("failure", FAILURES)

@@ -6,11 +6,12 @@ from typing import Any
 
 import pytest
 from tests.support.environment import TEAM, Harness
-from tests.support.pool_cloud import CloudPool
+from tests.support.pool_cloud import BROKEN_OS, CloudPool
 from tests.support.pool_machines import MEMBER, NAME, POOL
 
 from captf_controllers.api.kinds import MACHINE
-from captf_runtime.objects import SECRET
+from captf_controllers.capi.node_health import is_node_ready
+from captf_runtime.objects import SECRET, is_deleting
 
 
 @pytest.fixture
@@ -59,6 +60,52 @@ def test_change_of_the_failure_domains(pool: CloudPool, domains: str, zones: str
     pool.change(failureDomains=list(domains))
     pool.run_until_ready()
     assert (pool.zones(), len(pool.destroyed)) == (zones, replaced)
+
+
+def test_max_surge_starts_no_apply_and_no_rollout(pool: CloudPool) -> None:
+    before, applies = set(pool.servers), pool.applies
+    pool.edit(maxSurge="100%")
+    pool.run(3)
+    assert (pool.members().keys(), pool.applies) == (before, applies)
+
+
+@pytest.mark.parametrize("failure", ["not created", "never joins"])
+def test_failure_inside_a_batch_keeps_the_replicas_working(harness: Harness, failure: str) -> None:
+    pool = CloudPool(harness)
+    pool.start(5, "a", fields={"maxSurge": "60%"})
+    pool.run_until_ready(seconds=1)
+    old = set(pool.servers)
+
+    def tick() -> None:
+        pool.tick()
+        working = [one for one in pool.machines().values() if is_node_ready(one) and not is_deleting(one)]
+        assert len(working) >= 5
+        assert len(pool.servers) <= 8
+
+    pool.change(template={"spec": {"version": "v1.34.0"}})
+    for _ in range(12):
+        harness.reconcile(POOL, NAME)
+        if len(batch := sorted(pool.members().keys() - pool.servers.keys() - old)) > 1:
+            break
+        tick()
+    assert (len(batch), len(pool.destroyed)) == (3, 1)
+
+    if failure == "not created":
+        pool.broken = {batch[0]}
+    else:
+        tick()
+        pool.os[batch[0]] = BROKEN_OS
+    for _ in range(6):
+        tick()
+    assert (len(pool.destroyed), pool.terminating()) == (1, [])
+
+    pool.set_conditions(
+        batch[0], HealthCheckSucceeded="False/NodeStartupTimeout", OwnerRemediated="False/Wait"
+    )
+    for _ in range(16):
+        tick()
+    assert old <= set(pool.destroyed)
+    assert (len(pool.servers), pool.condition()[0]) == (5, "True/MembersReady")
 
 
 def test_renewed_bootstrap_token_replaces_no_member(pool: CloudPool) -> None:

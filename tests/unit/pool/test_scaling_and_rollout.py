@@ -3,11 +3,19 @@
 from __future__ import annotations
 
 import re
+from collections import Counter
 
 import pytest
 
 from captf_controllers.api import names
-from captf_controllers.pool.scaling_and_rollout import MAX_BURST, Changes, Member, decide, observe
+from captf_controllers.pool.scaling_and_rollout import (
+    MAX_BURST,
+    Changes,
+    Member,
+    decide,
+    observe,
+    surge_limit,
+)
 
 
 def test_new_members_go_to_the_emptiest_failure_domains() -> None:
@@ -93,6 +101,41 @@ def test_rollout_waits_while_the_instance_of_its_new_member_is_in_doubt() -> Non
         Member(name="new", ready=True, in_doubt=True),
     ]
     assert decide(members, 1, []) == Changes((), {})
+
+
+@pytest.mark.parametrize(
+    ("max_surge", "replicas", "limit"),
+    [(None, 50, 1), (5, 2, 5), ("10%", 100, 10), ("10%", 11, 2), ("10%", 0, 1), (0, 9, 1), ("many", 9, 1)],
+)
+def test_max_surge_is_rounded_up_to_a_member(max_surge: int | str | None, replicas: int, limit: int) -> None:
+    assert surge_limit(max_surge, replicas) == limit
+
+
+@pytest.mark.parametrize(
+    ("old", "joined", "booting", "replicas", "added", "removed"),
+    [
+        pytest.param(10, 0, 0, 10, 1, (0, 0), id="the first batch has one member"),
+        pytest.param(9, 0, 1, 10, 1, (0, 0), id="the only new member has not joined"),
+        pytest.param(9, 1, 0, 10, 4, (0, 0), id="full batch"),
+        pytest.param(2, 8, 0, 10, 2, (0, 0), id="last batch"),
+        pytest.param(9, 4, 1, 10, 0, (0, 0), id="one member of the batch has not joined"),
+        pytest.param(9, 5, 0, 10, 0, (4, 0), id="the batch has joined"),
+        pytest.param(9, 4, 0, 10, 0, (3, 0), id="one member of the batch was removed"),
+        pytest.param(10, 0, 1, 7, 0, (2, 1), id="scale-in while the first member does not join"),
+        pytest.param(9, 1, 6, 10, 0, (0, 2), id="maxSurge was lowered"),
+    ],
+)
+def test_rollout_in_batches(
+    old: int, joined: int, booting: int, replicas: int, added: int, removed: tuple[int, int]
+) -> None:
+    members = [
+        *(Member(name=f"old-{number}", ready=True, outdated="version") for number in range(old)),
+        *(Member(name=f"joined-{number}", ready=True) for number in range(joined)),
+        *(Member(name=f"booting-{number}") for number in range(booting)),
+    ]
+    changes = decide(members, replicas, [], max_surge=4)
+    groups = Counter(name.partition("-")[0] for name in changes.remove)
+    assert (len(changes.add), (groups["old"], groups["booting"]), groups["joined"]) == (added, removed, 0)
 
 
 def test_scale_to_zero_does_not_wait_for_a_rollout() -> None:

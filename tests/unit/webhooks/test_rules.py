@@ -156,9 +156,11 @@ def test_kind_specific_rules_apply_only_to_their_kinds(given: Object, expected: 
 
 
 @pytest.mark.parametrize("kind", [POOL, POOL_TEMPLATE])
-def test_rollout_strategy_requires_machines(kind: Kind) -> None:
+def test_rollout_settings_require_machines(kind: Kind) -> None:
     assert created(kind, rolloutStrategy="OnDelete") == "Forbidden rolloutStrategy"
     assert created(kind, rolloutStrategy="OnDelete", machinePoolMachines=True) == ""
+    assert created(kind, maxSurge="10%") == "Forbidden maxSurge"
+    assert created(kind, maxSurge="10%", machinePoolMachines=True) == ""
 
 
 @each_kind
