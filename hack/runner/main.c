@@ -82,7 +82,7 @@ int main(int argc, char **argv)
     signal(SIGINT, exit_on_signal);
     use_builtin_name_services();
     start_interpreter(argc, argv);
-    /* The module always ends with SystemExit, for which PyErr_Print exits with the requested status. */
+    /* The import returns only after an exception. For a SystemExit, PyErr_Print exits with the requested status. */
     PyImport_ImportFrozenModule("__main__");
     PyErr_Print();
     return 1;

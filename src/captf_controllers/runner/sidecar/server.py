@@ -77,7 +77,7 @@ def serve(settings: Settings, environ: Mapping[str, str], log: Log) -> int:
     except (ApiError, OSError) as error:
         log.error("the sidecar cannot start", reason=str(error))
         return 1
-    with server:
+    with suppress(SystemExit), server:  # The handler of SIGTERM raises it.
         server.serve_forever(poll_interval=3600)
     return 0
 

@@ -15,7 +15,8 @@ CONFIGURATION_SUFFIXES = (".tf", ".tf.json", ".tofu", ".tofu.json")
 _ROLES = {"failure_domains": "cluster", "interruptible": "machine", "provider_id_list": "machinepool"}
 _OUTPUT = re.compile(r'^\s*output\s+"?(\w+)', re.MULTILINE)
 # The line of Go's build information that names the main package. It is near the end of the binary.
-_MAIN_PACKAGES = (b"path\tgithub.com/hashicorp/terraform\n", b"path\tgithub.com/opentofu/opentofu/cmd/tofu\n")
+_MAIN_PACKAGE_PREFIX = b"path\tgithub.com/"
+_MAIN_PACKAGES = (b"hashicorp/terraform\n", b"opentofu/opentofu/cmd/tofu\n")
 _SEARCHED_BYTES = 32 << 20
 
 
@@ -102,9 +103,12 @@ def is_plain_runtime(command: list[str]) -> bool:
         open(shutil.which(command[0]) or command[0], "rb") as file,
         mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as binary,
     ):
-        start = max(len(binary) - _SEARCHED_BYTES, 0)
-        is_program = len(command) == 1 and binary[:4] == b"\x7fELF"
-        return is_program and any(binary.rfind(line, start) >= 0 for line in _MAIN_PACKAGES)
+        if len(command) != 1 or binary[:4] != b"\x7fELF":
+            return False
+        if (line := binary.rfind(_MAIN_PACKAGE_PREFIX, max(len(binary) - _SEARCHED_BYTES, 0))) < 0:
+            return False
+        binary.seek(line + len(_MAIN_PACKAGE_PREFIX))
+        return binary.read(64).startswith(_MAIN_PACKAGES)
     return False
 
 
