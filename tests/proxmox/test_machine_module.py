@@ -11,8 +11,9 @@ import pytest
 import yaml
 from tests.proxmox.simulator import IMAGE, ROLES, USER, Simulator
 from tests.support.paths import REPOSITORY
+from tests.support.releases import check_out
 from tests.support.runbooks import runbooks_of
-from tests.system.module_image import BOOTSTRAP
+from tests.system.module_image import BOOTSTRAP, EXAMPLES
 from tests.system.vm_modules.platforms import Machine, Platform
 from tests.system.vm_modules.with_real_provider import *  # noqa: F403
 
@@ -121,6 +122,21 @@ def test_vm_with_dhcp_reports_a_late_address_a_lost_snippet_a_stop_and_its_delet
     assert machine.image.outputs().get("provider_id") is None
     machine.run("destroy")
     assert proxmox.volumes() == []
+
+
+def test_running_vm_of_provider_0_111_has_no_drift_and_is_destroyed(machine: Machine, tmp_path: Path) -> None:
+    release = check_out("v0.11.0", tmp_path / "release", "examples/modules/proxmox")
+    machine.use_modules(release / "examples/modules")
+    machine.configure(data_disks_gib=[1], captf_addresses=[FIRST])
+    assert "bpg/proxmox v0.111" in machine.run("apply").log
+    applied = machine.image.state_file.read_bytes()
+
+    machine.use_modules(EXAMPLES)
+    machine.assert_no_drift()
+    assert machine.health() == ("running", True)
+    machine.image.state_file.write_bytes(applied)  # The checks have stored the state in the new schema.
+    assert "bpg/proxmox v0.111" not in machine.run("destroy").log
+    assert machine.platform.resources() == []
 
 
 def interface(name: str, mac: str, *addresses: str) -> dict[str, Any]:

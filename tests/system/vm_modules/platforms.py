@@ -7,6 +7,7 @@ import re
 import shutil
 from collections.abc import Mapping
 from dataclasses import dataclass, field
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -107,6 +108,8 @@ _VARIABLES: dict[str, dict[str, Any]] = {
     },
     "vsphere": {"datacenter": "dc1", "compute_cluster": "cluster1", "datastore": "ds1", "template": "base"},
 }
+#: The versions of a provider that the modules of earlier releases require, if the current module does not allow them.
+_EARLIER_VERSIONS = {"proxmox": ("0.111.1",)}
 _KNOWN_HOSTS = "pve1.invalid,pve2.invalid ssh-ed25519 AAAA\n"
 
 
@@ -122,8 +125,8 @@ class StandIn(Platform):
         write_runtime_without_tls(self.runtime, find_runtime())
         self._vm = "team-a_web" if name == "libvirt" else "web"
         (folder / "resources").mkdir()
-        source, version = required_provider(name)
-        for host in REGISTRIES:
+        source, current = required_provider(name)
+        for host, version in product(REGISTRIES, (current, *_EARLIER_VERSIONS.get(name, ()))):
             write_provider(
                 folder / "mirror", f"{host}/{source}", version, f"{__package__}.provider", str(folder)
             )

@@ -3,8 +3,9 @@
 terraform {
   required_providers {
     proxmox = {
+      # Versions before 0.124 can drop a new VM from the state, and can adopt and destroy another VM with the same ID.
       source  = "bpg/proxmox"
-      version = "~> 0.111.1"
+      version = "~> 0.127.1"
     }
   }
 }
