@@ -45,6 +45,7 @@ from captf_runtime.objects import (
     NAMESPACE,
     POD,
     SECRET,
+    Kind,
     Object,
     annotations_of,
     finalizers_of,
@@ -220,6 +221,8 @@ def start_drain(env: CheckedEnvironment, ref: ObjectRef, propagation: Propagatio
     if (obj := env.object_of(ref)) is not None and not is_deleting(obj):
         env.cloud.requested_deletions.add(uid_of(obj))
     env.client.patch(MACHINE, ref.name, {"metadata": {"finalizers": [MACHINE_FINALIZER]}}, TEAM)
+    if propagation == "Orphan":
+        _override_guards(env, MACHINE, ref.name, TEAM)
     env.client.delete(MACHINE, ref.name, TEAM, propagation_policy=propagation)
     set_machine_condition(env, ref, "Deleting", "True", "DrainingNode")
 
@@ -246,7 +249,16 @@ def delete_owner(env: CheckedEnvironment, ref: ObjectRef) -> None:
     """Delete the Machine, MachinePool or Cluster that owns the object."""
     if (obj := env.object_of(ref)) is not None:
         env.cloud.requested_deletions.add(uid_of(obj))
-    env.remove(OWNER_KINDS[ref.kind], ref.name)
+    try:
+        env.remove(OWNER_KINDS[ref.kind], ref.name)
+    except InternalError:
+        assert not env.server.webhooks_respond
+        _override_guards(env, OWNER_KINDS[ref.kind], ref.name, TEAM)
+        env.remove(OWNER_KINDS[ref.kind], ref.name)
+
+
+def _override_guards(env: CheckedEnvironment, kind: Kind, name: str, namespace: str) -> None:
+    env.client.patch(kind, name, {"metadata": {"annotations": {keys.ALLOW_DELETION: "true"}}}, namespace)
 
 
 def as_manifest(obj: Object) -> Object:
@@ -674,7 +686,19 @@ def delete_namespace(env: CheckedEnvironment, ref: ObjectRef, effect: Effect) ->
     if env.namespace_is_terminating():
         return
     env.cloud.requested_deletions |= {uid_of(obj) for obj in map(env.object_of, ALL_REFS) if obj}
-    env.client.delete(NAMESPACE, TEAM, propagation_policy="Background")
+    try:
+        env.client.delete(NAMESPACE, TEAM, propagation_policy="Background")
+    except Invalid:
+        holders = {(one.kind, one.name) for one in ALL_REFS if env.object_of(one) is not None}
+        owners = {
+            (labels_of(secret).get(labels.OWNER_KIND), labels_of(secret).get(labels.OWNER_NAME))
+            for secret in env.stored(SECRET)
+            if labels.OWNER_KIND in labels_of(secret)
+        }
+        is_retained = any(labels.RETAINED_FROM_UID in labels_of(secret) for secret in env.stored(SECRET))
+        assert is_retained or owners - holders, "a namespace whose states all have an object was denied"
+        _override_guards(env, NAMESPACE, TEAM, "")
+        env.client.delete(NAMESPACE, TEAM, propagation_policy="Background")
     for job in env.unfinished_jobs():
         env.runner.kill(job, effect)
     collect_garbage(env, ref)

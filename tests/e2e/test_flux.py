@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
@@ -16,7 +16,7 @@ from tests.e2e.simulated_nodes import Workload
 from tests.support.paths import REPOSITORY
 from tests.support.runbooks import examples_of
 
-from captf_runtime.objects import Object
+from captf_runtime.objects import Object, is_deleting
 
 #: The program that `hack/cluster/cluster flux` prints.
 FLUX_COMMAND = os.environ.get("FLUX_COMMAND", "")
@@ -98,6 +98,15 @@ def test_flux_creates_syncs_and_prunes_a_cluster(cluster: Demo, flux: Flux, repo
     management.until("the change has failed", lambda: is_true(cluster.of("terraformcluster")[0], "Stalled"))
     with pytest.raises(CommandFailed, match=r"TerraformCluster/\S+ status: 'Failed'"):
         flux.run("wait", flux.kustomization)
+
+    report("a prune deletes no VM of a protected Cluster")
+    management.kubectl("annotate", "cluster", cluster.name, "captf.io/deletion-protection=true", in_namespace)
+    with_vms = ("Cluster", "TerraformCluster", "KubeadmControlPlane", "MachineDeployment")
+    with pytest.raises(CommandFailed, match="is protected"):
+        replace(flux, objects=list(map(flux.of, with_vms))).run("prune")
+    for kind in (*with_vms, "Machine"):
+        assert {is_deleting(obj) for obj in management.list(kind.lower(), cluster.namespace)} == {False}
+    management.kubectl("annotate", "cluster", cluster.name, "captf.io/deletion-protection-", in_namespace)
 
     report("Flux prunes all objects at once, including the credentials")
     flux.run("prune")

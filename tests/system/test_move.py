@@ -1,7 +1,11 @@
-"""The real clusterctl waits for a drain and for an apply that starts just before its pause, as docs/move.md says."""
+"""The real clusterctl waits for a drain and for an apply that starts just before its pause, as docs/move.md says.
+
+The Cluster is protected and has one control plane machine, and no step needs an override of the guards.
+"""
 
 from __future__ import annotations
 
+import json
 import os
 import shutil
 import signal
@@ -18,13 +22,20 @@ from tests.support.paths import REPOSITORY
 from tests.support.runbooks import runbooks_of
 
 from captf_controllers.api import labels
-from captf_controllers.api.annotations import BLOCK_MOVE
-from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
+from captf_controllers.api.annotations import BLOCK_MOVE, DELETION_PROTECTION
+from captf_controllers.api.kinds import (
+    CLUSTER,
+    KUBEADM_CONTROL_PLANE,
+    MACHINE,
+    MACHINE_DEPLOYMENT,
+    TERRAFORM_CLUSTER,
+    TERRAFORM_MACHINE,
+)
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import MODULES
 from captf_controllers.localenv.status import condition
 from captf_runtime.client import ApiError
-from captf_runtime.objects import JOB, Object, annotations_of, labels_of, name_of
+from captf_runtime.objects import JOB, Object, annotations_of, is_deleting, labels_of, name_of
 
 RUNBOOKS = runbooks_of(REPOSITORY / "docs/move.md")
 DRAIN_HOOK = "pre-drain.delete.hook.machine.cluster.x-k8s.io/storage"
@@ -74,6 +85,7 @@ def test_move_waits_for_a_drain_and_for_an_apply_that_starts_before_the_pause(tm
         cluster = source.create_cluster([worker_group("workers", 2)])
         kept, drained = cluster.wait_for_workers(2)
         run_runbook(cluster, "label", secret=f"{cluster.name}-credentials")
+        source.kubectl("annotate", CLUSTER.resource, cluster.name, f"{DELETION_PROTECTION}=true")
         with GatedManagementCluster(workload) as target:
             move_waits_for_drain(cluster, target, drained)
             assert cluster.wait_for_workers(1, without=drained) == [kept]
@@ -81,7 +93,11 @@ def test_move_waits_for_a_drain_and_for_an_apply_that_starts_before_the_pause(tm
             move_waits_for_apply(cluster, target, tmp_path)
             target_takes_over(replace(cluster, management=target), workload, kept)
             dry_run_and_export_finish(replace(cluster, management=target), tmp_path / "export")
+            protected_cluster_survives_its_deletion(replace(cluster, management=target))
             assert workload.hypervisor.vms() == vms
+            target.kubectl("annotate", CLUSTER.resource, cluster.name, f"{DELETION_PROTECTION}-")
+            target.kubectl("delete", CLUSTER.resource, cluster.name, "--timeout=400s")
+            assert not workload.hypervisor.vms()
 
 
 def move_waits_for_drain(cluster: ClassCluster, target: ManagementCluster, drained: str) -> None:
@@ -167,6 +183,30 @@ def dry_run_and_export_finish(cluster: ClassCluster, folder: Path) -> None:
             move.wait_for_success()
     assert len(list(folder.glob("TerraformMachine_*"))) == len(cluster.objects(TERRAFORM_MACHINE))
     wait_until_all_block(cluster)
+
+
+def protected_cluster_survives_its_deletion(cluster: ClassCluster) -> None:
+    """The manifest has every object with VMs that a flavor has, and the only control plane Machine."""
+    management = cluster.management
+    kinds = (CLUSTER, TERRAFORM_CLUSTER, KUBEADM_CONTROL_PLANE, MACHINE_DEPLOYMENT, MACHINE)
+
+    def objects() -> list[Object]:
+        found = [obj for kind in kinds for obj in management.client.list(kind, management.namespace)]
+        return [obj for obj in found if obj["kind"] != MACHINE.kind or labels.CONTROL_PLANE in labels_of(obj)]
+
+    def delete(manifest: list[Object], error: str) -> None:
+        with pytest.raises(AssertionError, match=error):
+            management.kubectl(
+                "delete", "--filename=-", "--wait=false", stdin="".join(map(json.dumps, manifest))
+            )
+        assert [is_deleting(obj) for obj in objects()] == [False] * len(kinds)
+
+    *manifest, machine = objects()
+    delete([machine], "only copy of etcd")
+    delete(manifest, "is protected")
+    management.stop_manager()
+    delete(manifest, "failed calling webhook")
+    management.start_manager()
 
 
 def wait_until_all_block(cluster: ClassCluster) -> None:

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import pytest
 from tests.system.tenant import TIMEOUT, Tenant
 
-from captf_controllers.api.annotations import PAUSED
+from captf_controllers.api.annotations import ALLOW_DELETION, PAUSED
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import MANAGER, LocalEnvironment
@@ -119,6 +119,9 @@ def test_leader_that_lost_its_lease_exits_and_its_successor_continues(local_env:
     local_env.start_manager()
     scenario.prepare()
     scenario.create_cluster()
+    # The webhook cannot check the deletion during the outage.
+    allowed = {"metadata": {"annotations": {ALLOW_DELETION: "true"}}}
+    local_env.client.patch(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME, allowed, scenario.namespace)
     local_env.stop_manager()
     deployment = Deployment(local_env)
     scenario.wait_ready(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)

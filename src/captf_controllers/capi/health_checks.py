@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from typing import Final
 
-from captf_controllers.api.annotations import AUTOSCALER_MAX_SIZE, AUTOSCALER_MIN_SIZE
+from captf_controllers.api.annotations import AUTOSCALER_MAX_SIZE, AUTOSCALER_MIN_SIZE, KEEP_DATA
 from captf_controllers.api.conditions import FALSE, UNKNOWN
-from captf_controllers.json_paths import list_at, text_at
+from captf_controllers.json_paths import at, list_at, text_at
 from captf_runtime.objects import Object
 
 #: The variable of the shipped VM modules that adds data disks.
@@ -28,19 +28,27 @@ def fails_on_node(check: object, ready: str) -> bool:
     )
 
 
-def autoscaler_warning(group: Object, name: str) -> str:
-    """Return the warning for a stateful group if the cluster autoscaler may shrink it, or "".
+def is_exposed_to_autoscaler(group: Object) -> bool:
+    """Return whether the cluster autoscaler may shrink a group that has not opted out of keeping its data.
 
     By default, the autoscaler removes a Node that is not Ready after it has been unneeded for 20 minutes, unless the
     group has its minimum size (`--scale-down-unready-enabled`, `--scale-down-unready-time`; checked in its 1.36).
 
     Args:
-        group: a MachineDeployment, or a worker group of a topology.
+        group: a MachineDeployment, a MachinePool, or a worker group of a topology.
     """
     sizes = {
         text_at(group, "metadata", "annotations", key) for key in (AUTOSCALER_MIN_SIZE, AUTOSCALER_MAX_SIZE)
     }
-    if "" in sizes or len(sizes) == 1:
+    # A group of a topology has no template, and passes its own annotations on to its Machines.
+    of_machines = at(group, "spec", "template") or group
+    keeps_data = text_at(of_machines, "metadata", "annotations", KEEP_DATA) != "false"
+    return keeps_data and "" not in sizes and len(sizes) > 1
+
+
+def autoscaler_warning(group: Object, name: str) -> str:
+    """Return the warning for a stateful group if it `is_exposed_to_autoscaler`, or ""."""
+    if not is_exposed_to_autoscaler(group):
         return ""
     return (
         f"The cluster autoscaler can delete a machine of {name}, with its disks, once its Node is down for 20 minutes "

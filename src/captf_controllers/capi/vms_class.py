@@ -12,9 +12,9 @@ from ipaddress import IPv4Network, IPv6Network, ip_address, ip_network
 from itertools import product
 from typing import Final
 
-from captf_controllers.capi.health_checks import autoscaler_warning, has_data_disks
+from captf_controllers.capi.health_checks import autoscaler_warning, has_data_disks, is_exposed_to_autoscaler
 from captf_controllers.json_paths import at, integer_at, list_at, strings_at, text_at
-from captf_runtime.objects import Object, name_of
+from captf_runtime.objects import Object, labels_of, name_of
 
 CLASS_NAME: Final = "terraform-vms"
 
@@ -30,6 +30,11 @@ _CUT_AT_DOT: Final = "cloud-init cuts host names at the first dot, so Cluster AP
 def uses_class(cluster: Object) -> bool:
     """Return whether a Cluster has the class `terraform-vms`."""
     return text_at(cluster, "spec", "topology", "classRef", "name") == CLASS_NAME
+
+
+def is_topology_owned(obj: Object) -> bool:
+    """Return whether Cluster API has created the object from a ClusterClass."""
+    return "topology.cluster.x-k8s.io/owned" in labels_of(obj)
 
 
 def cluster_warnings(cluster: Object) -> list[str]:
@@ -52,14 +57,26 @@ def cluster_warnings(cluster: Object) -> list[str]:
 
 def autoscaler_warnings(cluster: Object) -> Iterator[str]:
     """Yield a warning for each group of a Cluster of the class whose data the cluster autoscaler could erase."""
+    for group, has_disks in _worker_groups(cluster):
+        is_stateful = has_disks or text_at(group, "class") == _STATEFUL
+        if is_stateful and (warning := autoscaler_warning(group, text_at(group, "name"))):
+            yield warning
+
+
+def autoscaled_groups_with_disks(cluster: Object) -> Iterator[str]:
+    """Yield the name of each group of a Cluster of the class whose data disks the cluster autoscaler could erase."""
+    for group, has_disks in _worker_groups(cluster):
+        if has_disks and is_exposed_to_autoscaler(group):
+            yield text_at(group, "name")
+
+
+def _worker_groups(cluster: Object) -> Iterator[tuple[Object, bool]]:
+    """Yield each worker group of a Cluster of the class, and whether it has data disks."""
     if not uses_class(cluster):
         return
     topology = at(cluster, "spec", "topology")
     for group in list_at(topology, "workers", "machineDeployments"):
-        variables = _values_of_group(topology, group).get("machineVariables")
-        is_stateful = text_at(group, "class") == _STATEFUL or has_data_disks(variables)
-        if is_stateful and (warning := autoscaler_warning(group, text_at(group, "name"))):
-            yield warning
+        yield group, has_data_disks(_values_of_group(topology, group).get("machineVariables"))
 
 
 def _values_of_group(topology: Object, group: Object) -> Object:

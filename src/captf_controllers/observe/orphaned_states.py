@@ -51,6 +51,11 @@ def find_orphaned_states(client: Verbs, namespace: str, selector: str = "") -> l
     Args:
         selector: further labels that the state's Secrets must have.
     """
+    return list(iter_orphaned_states(client, namespace, selector))
+
+
+def iter_orphaned_states(client: Verbs, namespace: str, selector: str = "") -> Iterator[OrphanedState]:
+    """Yield the result of `find_orphaned_states`, and read each state only when the caller asks for the next one."""
     not_retained = f"!{labels.RETAINED_FROM_UID}"
     selector = ",".join(filter(None, (labels.TFSTATE, labels.OWNER_KIND, not_retained, selector)))
     # Keep only the names. The metadata of a large fleet's Secrets would use much of the manager's memory.
@@ -62,7 +67,7 @@ def find_orphaned_states(client: Verbs, namespace: str, selector: str = "") -> l
             key = RetainedKey(namespace_of(secret), found[labels.OWNER_KIND], name, uid="")
             states[key, found.get(labels.TFSTATE_SECRET_SUFFIX, "")].add(name_of(secret))
     if not states:
-        return []
+        return
     objects = dict(_objects(client, namespace))
     suffixes = set(objects.values())
     without_object = (
@@ -70,7 +75,7 @@ def find_orphaned_states(client: Verbs, namespace: str, selector: str = "") -> l
         for (key, suffix), chunks in sorted(states.items())
         if key.kind in OWNER_KINDS and key not in objects and suffix not in suffixes
     )
-    return [state for state in without_object if state is not None]
+    yield from filter(None, without_object)
 
 
 def why_object_may_arrive(client: Verbs, state: OrphanedState, now: datetime) -> str:

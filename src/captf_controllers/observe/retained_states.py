@@ -6,6 +6,7 @@ from captf_controllers.api import labels
 from captf_controllers.observe.orphaned_states import find_orphaned_states
 from captf_controllers.state.retained import RetainedKey, retained_key
 from captf_runtime.client import Client
+from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import SECRET, Object, labels_of, namespace_of
 
 
@@ -15,7 +16,7 @@ def retained_keys(client: Client, namespace: str, selector: str = "") -> list[Re
     return sorted([*retained_secrets(client, namespace, selector), *(state.key for state in orphaned)])
 
 
-def retained_secrets(client: Client, namespace: str, selector: str) -> dict[RetainedKey, list[Object]]:
+def retained_secrets(client: Verbs, namespace: str, selector: str) -> dict[RetainedKey, list[Object]]:
     """Return the metadata of the retained Secrets of each deleted object."""
     selector = ",".join(filter(None, (labels.RETAINED_FROM_UID, selector)))
     groups: dict[RetainedKey, list[Object]] = {}

@@ -20,9 +20,10 @@ from captf_controllers.api.kinds import (
     MACHINE,
     MACHINE_DEPLOYMENT,
     MACHINE_HEALTH_CHECK,
+    MACHINE_POOL,
     TERRAFORM_MACHINE,
 )
-from captf_controllers.api.labels import CLUSTER_NAME, DEPLOYMENT_NAME
+from captf_controllers.api.labels import CLUSTER_NAME, DEPLOYMENT_NAME, POOL_NAME
 from captf_controllers.observe.exemptions import HAS_DATA
 from captf_runtime.objects import Kind, Object
 from captf_runtime.testing.faults import Match, forbidden
@@ -144,6 +145,24 @@ def test_autoscaled_deployment_with_data_disks_gets_a_note(
     harness.client.create(MACHINE_DEPLOYMENT, {"metadata": metadata}, TEAM)
     for target in ("tfc/prod", "tfm/m1"):
         assert ("autoscaler can delete a machine of storage" in captf.run("why", target).text) == is_noted
+
+
+@pytest.mark.parametrize(
+    ("kind", "label"), [(MACHINE_DEPLOYMENT, DEPLOYMENT_NAME), (MACHINE_POOL, POOL_NAME)]
+)
+def test_outage_of_an_autoscaled_machine_is_not_called_harmless(
+    captf: CommandLine, harness: Harness, kind: Kind, label: str
+) -> None:
+    add_joined(harness, "m1", control_plane=False)
+    marks = {"labels": {label: "storage"}, "annotations": {SKIP_REMEDIATION: HAS_DATA}}
+    harness.client.patch(MACHINE, "m1", {"metadata": marks}, TEAM)
+    report_node(harness, "Unknown", "NodeReadyUnknown", "m1")
+    define(harness, MACHINE_DEPLOYMENT)
+    harness.client.create(kind, {"metadata": autoscaled()["metadata"] | {"name": "storage"}}, TEAM)
+    text = " ".join(captf.run("why", "tfc/prod").text.split())
+    assert "the cluster autoscaler can delete it with its disks" in text
+    assert "autoscaler can delete a machine of storage" in text
+    assert "erases no data" not in text
 
 
 @pytest.mark.parametrize(

@@ -5,24 +5,25 @@ The edge cases of each rule are tested in `tests/unit/webhooks/test_rules.py`, a
 
 from __future__ import annotations
 
-import base64
 import io
 import json
 import socket
-import threading
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import suppress
 from itertools import product
-from pathlib import Path
 from typing import Any
 
 import msgspec
 import pytest
-import trustme
+from tests.integration.webhooks.environment import (
+    RUNNERS,
+    AdmissionEnvironment,
+    delete_as_cluster_api,
+    denied,
+    kind_named,
+)
 from tests.support.captf_api import with_empty_collections
 from tests.support.environment import FOREIGN_FINALIZER as KEEP
-from tests.support.fake_server import definitions
 from tests.support.manifests import of_kind, rendered
 from tests.unit.webhooks.test_rules import ALICE, MANAGER, PHASE, PLAN, SHARED, by, review, spec
 
@@ -39,130 +40,20 @@ from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE, TERRAFORM_PLAN
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY as IDENTITY
 from captf_controllers.api.labels import CLUSTER_NAME, RUNNER
-from captf_controllers.capi.node_health import trim_machine
 from captf_controllers.jobs.own_cluster import CONTROL_PLANE_ROLE
 from captf_controllers.ledger.marks import START_FRESH
 from captf_controllers.rbac.runner_access import ensure_runner_access
-from captf_controllers.webhooks import own_cluster, validators
-from captf_controllers.webhooks.configuration import DRAINED, TIMEOUT_SECONDS, webhook_configuration
-from captf_controllers.webhooks.machine_index import MACHINE_INDEXES
+from captf_controllers.webhooks import validators
+from captf_controllers.webhooks.configuration import DRAINED, TIMEOUT_SECONDS
 from captf_runtime import log, objects
-from captf_runtime.cache import Cache
 from captf_runtime.client import ApiError, Client, Invalid, NotFound, TransportError
 from captf_runtime.client.config import ClientConfig
 from captf_runtime.client.transport import READ_TIMEOUT
 from captf_runtime.objects import Kind, Object, name_of
-from captf_runtime.testing.apiserver import ApiServer
 from captf_runtime.testing.waiting import eventually
-from captf_runtime.webhook import WebhookServer
 
 pytestmark = pytest.mark.real_apiserver
 each_workload = pytest.mark.parametrize("kind", kinds.WORKLOAD_KINDS, ids=lambda kind: kind.kind)
-RUNNERS = ("system:serviceaccount:default:captf-runner", "system:serviceaccount:default:own")
-GROUPS = {
-    "admin": "system:masters",
-    MANAGER: "system:masters",
-    ALICE: "team",
-    **dict.fromkeys(RUNNERS, "jobs"),
-}
-
-
-class AdmissionEnvironment:
-    """An API server with one client for each user. The webhooks are served between `start` and `stop`."""
-
-    def __init__(self, users: dict[str, Client], folder: Path, warnings: list[str]) -> None:
-        self.warnings = warnings
-        self.users, self.admin, self._folder = users, users["admin"], folder
-        ca = trustme.CA()
-        certificate = ca.issue_cert("127.0.0.1")
-        certificate.private_key_pem.write_to_path(str(folder / "tls.key"))
-        certificate.cert_chain_pems[0].write_to_path(str(folder / "tls.crt"))
-        self._bundle = base64.b64encode(ca.cert_pem.bytes()).decode()
-        self.admin.create(objects.VALIDATING_WEBHOOK_CONFIGURATION, {"metadata": {"name": "captf"}})
-
-    def start(self) -> None:
-        server, self._stop = WebhookServer("127.0.0.1:0", self._folder), threading.Event()
-        self._cache = Cache(self.admin)
-        self._cache.informer(MACHINE, indexes=MACHINE_INDEXES, transform=trim_machine)
-        self._cache.start(self._stop)
-        validators.register_all(server, self.admin, MANAGER, self._cache)
-        self._thread = threading.Thread(target=server.run, args=(self._stop,), daemon=True)
-        self._thread.start()
-        assert server.ready.wait(60)
-        webhooks = webhook_configuration({"url": server.url, "caBundle": self._bundle})["webhooks"]
-        self.admin.patch(objects.VALIDATING_WEBHOOK_CONFIGURATION, "captf", {"webhooks": webhooks})
-        # An API server loads new webhook configurations and RBAC rules asynchronously.
-        bad = spec(source={"image": "NOT VALID"})
-        eventually(
-            lambda: "denied the request" in self.try_create_as_alice(TERRAFORM_MACHINE, bad), timeout=120
-        )
-
-    def stop(self) -> None:
-        self._stop.set()
-        self._thread.join(timeout=60)
-        self._cache.shutdown()
-
-    def try_create_as_alice(self, kind: Kind, body: Object) -> str:
-        try:
-            self.create(kind, body, ALICE)
-        except ApiError as error:
-            return error.message
-        return "created"
-
-    def grant_alice(self, role: str, **rule: list[str]) -> None:
-        self.admin.create(objects.CLUSTER_ROLE, {"metadata": {"name": role}, "rules": [rule]})
-        binding = {
-            "roleRef": {"kind": "ClusterRole", "name": role},
-            "subjects": [{"kind": "User", "name": ALICE}],
-        }
-        self.admin.create(objects.CLUSTER_ROLE_BINDING, {"metadata": {"name": role}, **binding})
-
-    def create(self, kind: Kind, body: Object, user: str = "admin", **metadata: Any) -> Object:
-        obj = {"metadata": {"generateName": "x", **metadata}, "spec": body}
-        return self.users[user].create(kind, obj, "default" if kind.namespaced else "")
-
-    def patch(self, obj: Object, user: str = "admin", *, dry_run: bool = False, **patch: Object) -> None:
-        kind, name, namespace = self.address(obj)
-        part = "status" if "status" in patch else ""
-        self.users[user].patch(kind, name, patch, namespace, dry_run=dry_run, subresource=part)
-
-    def delete(self, obj: Object) -> None:
-        self.admin.delete(*self.address(obj), propagation_policy="Background")
-
-    def address(self, obj: Object) -> tuple[Kind, str, str]:
-        return kind_named(obj["kind"]), name_of(obj), objects.namespace_of(obj)
-
-
-def kind_named(name: str) -> Kind:
-    return next(kind for kind in (*kinds.ALL_KINDS, CLUSTER, MACHINE) if kind.kind == name)
-
-
-@pytest.fixture(scope="module")
-def admission(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AdmissionEnvironment]:
-    with ApiServer(rbac=True, controllers=False, crds=definitions()) as server, ExitStack() as stack:
-        warnings: list[str] = []
-        users = {
-            user: stack.enter_context(
-                Client.from_config(
-                    kubeconfig=server.kubeconfig(user=user, groups=[group]), on_warning=warnings.append
-                )
-            )
-            for user, group in GROUPS.items()
-        }
-        created = AdmissionEnvironment(users, tmp_path_factory.mktemp("certificate"), warnings)
-        created.grant_alice("team", apiGroups=[kinds.GROUP], resources=["*"], verbs=["*"])
-        stack.callback(created.stop)
-        created.start()
-        yield created
-
-
-@contextmanager
-def denied(*paths: str, message: str = "") -> Iterator[None]:
-    """Expect a webhook to deny the request for exactly these fields, with a message that contains `message`."""
-    with pytest.raises(Invalid, match="denied the request") as caught:
-        yield
-    assert [cause.field for cause in caught.value.causes] == list(paths)
-    assert message in caught.value.message
 
 
 @each_workload
@@ -311,11 +202,6 @@ def collect(admission: AdmissionEnvironment, obj: Object, user: str = "admin") -
     admission.users[user].delete(
         *admission.address(obj), propagation_policy="Foreground", uid=objects.uid_of(obj)
     )
-
-
-def delete_as_cluster_api(admission: AdmissionEnvironment, obj: Object) -> None:
-    kind, name, namespace = admission.address(obj)
-    admission.admin.raw("DELETE", f"/apis/{kind.api_version}/namespaces/{namespace}/{kind.plural}/{name}")
 
 
 each_drained = pytest.mark.parametrize("kind", DRAINED, ids=lambda kind: kind.kind)
@@ -501,22 +387,13 @@ def test_child_cluster_with_the_names_of_its_parent_can_be_deleted(admission: Ad
     admission.delete(add_cluster(admission, "child", machine="demo-of-parent"))
 
 
-def test_failed_lookup_does_not_block_the_deletion_of_a_cluster(admission: AdmissionEnvironment) -> None:
-    cluster = add_cluster(admission, "own-unread")
-    assert not review(CLUSTER, None, cluster, client=admission.admin).allowed
-    with socket.create_server(("127.0.0.1", 0)) as silent, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(validators, "LOOKUP_SECONDS", 0.3)
-        with Client(ClientConfig(f"http://127.0.0.1:{silent.getsockname()[1]}")) as client:
-            assert review(CLUSTER, None, cluster, client=client).allowed
-
-
 def test_own_cluster_is_not_deleted_if_its_deletion_policies_cannot_be_read(
     admission: AdmissionEnvironment, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     cluster = add_cluster(admission, "own-unsure")
     # The API server does not serve this kind, so its list fails.
-    monkeypatch.setattr(own_cluster, "WORKLOAD_KINDS", [Kind("example.com", "v1", "Absent", "absents")])
-    assert not review(CLUSTER, None, cluster, client=admission.admin).allowed
+    monkeypatch.setattr(kinds, "WORKLOAD_KINDS", [Kind("example.com", "v1", "Absent", "absents")])
+    assert_manages_itself(admission, cluster)
 
 
 @pytest.mark.acceptance("RA5")

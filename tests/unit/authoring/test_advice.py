@@ -713,3 +713,12 @@ def test_proxmox_provider_that_can_lose_a_vm_gets_a_note(
             "provider registry.terraform.io/bpg/proxmox", f'version = "{locked}"'
         )
     assert list(notes(files, "", "cluster")) == ["1 provider-version"] * is_unsafe
+
+
+def test_cluster_module_with_prevent_destroy_gets_one_note_about_the_protection_of_a_cluster() -> None:
+    kept = "lifecycle { prevent_destroy = true }"
+    text = "".join(block(f"resource terraform_data {name}", kept) for name in ("network", "volume"))
+    (message,) = (
+        text for place, text in notes({"main.tf": text}, "", "cluster").items() if "prevent-destroy" in place
+    )
+    assert "captf.io/deletion-protection=true" in message

@@ -1,18 +1,15 @@
-"""A group gets a warning exactly if the cluster autoscaler can erase its data disks."""
+"""A group of the class gets a warning if the cluster autoscaler can erase its data, and a denial if that is new."""
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
-from tests.support.templates import generate
+from tests.unit.webhooks.test_rules import review
 from tests.unit.webhooks.test_vms_class_warnings import cluster, overrides
 
-from captf_controllers.api.annotations import AUTOSCALER_MAX_SIZE, AUTOSCALER_MIN_SIZE
-from captf_controllers.api.kinds import MACHINE_HEALTH_CHECK
+from captf_controllers.api.annotations import AUTOSCALER_MAX_SIZE, AUTOSCALER_MIN_SIZE, KEEP_DATA
+from captf_controllers.api.kinds import CLUSTER
 from captf_controllers.capi.vms_class import autoscaler_warnings
-from captf_controllers.webhooks.health_check import health_check_warnings
-from captf_runtime.objects import Kind, Object, name_of
+from captf_runtime.objects import Object
 
 DISKS = {"data_disks_gib": [100]}
 WORKERS = {"class": "workers"}
@@ -62,33 +59,23 @@ def test_other_groups_get_no_warning(safe: Object) -> None:
     assert list(autoscaler_warnings(safe)) == []
 
 
-FLAVOR_DISKS = {"WORKER_MACHINE_VARIABLES": "{data_disks_gib: [100]}"}
+EXPOSED = cluster(workers=WORKERS | autoscaled(), machineVariables=DISKS)
+CACHE = {"metadata": {"annotations": autoscaled()["metadata"]["annotations"] | {KEEP_DATA: "false"}}}
 
 
 @pytest.mark.parametrize(
-    ("variables", "is_autoscaled", "count"),
+    ("new", "old", "is_denied"),
     [
-        (FLAVOR_DISKS, False, 0),
-        (FLAVOR_DISKS, True, 1),
-        (FLAVOR_DISKS | {"WORKER_NODE_CONDITION": "None"}, True, 1),
-        ({"WORKER_MACHINE_VARIABLES": "{cpus: 4}"}, True, 0),
+        (EXPOSED, None, True),
+        (EXPOSED, cluster(workers=WORKERS, machineVariables=DISKS), True),
+        (EXPOSED, cluster(workers=WORKERS | autoscaled()), True),
+        (EXPOSED, cluster(workers=WORKERS | CACHE, machineVariables=DISKS), True),
+        (EXPOSED, cluster(workers=WORKERS | autoscaled("2", "9"), machineVariables=DISKS), False),
+        (EXPOSED | {"spec": EXPOSED["spec"] | {"paused": True}}, None, False),
+        (EXPOSED | {"metadata": {"name": "prod", "labels": {"velero.io/restore-name": "r"}}}, None, False),
+        (cluster(workers=WORKERS | CACHE, machineVariables=DISKS), None, False),
+        (cluster(workers=STATEFUL | autoscaled()), None, False),
     ],
 )
-def test_flavor_gets_a_warning_if_its_workers_have_data_disks_and_are_autoscaled(
-    variables: dict[str, str], is_autoscaled: bool, count: int
-) -> None:
-    objects = generate("cluster-template-vms.yaml", {"CLUSTER_NAME": "x" * 55, **variables})
-    created: dict[tuple[str, str], Object] = {}
-
-    def get(kind: Kind, name: str, _namespace: str) -> Object:
-        return created[kind.kind, name]
-
-    warnings = []
-    for obj in objects:
-        if obj["kind"] == MACHINE_HEALTH_CHECK.kind:
-            warnings += health_check_warnings(SimpleNamespace(get=get), obj, "default")
-        if obj["kind"] == "MachineDeployment" and is_autoscaled:
-            obj["metadata"] |= autoscaled()["metadata"]
-        created[obj["kind"], name_of(obj)] = obj
-    assert len(warnings) == count
-    assert all(len(warning) <= 256 for warning in warnings)
+def test_only_a_new_risk_to_data_disks_is_denied(new: Object, old: Object | None, is_denied: bool) -> None:
+    assert review(CLUSTER, new, old).allowed != is_denied

@@ -1,0 +1,56 @@
+"""Denies the deletion of a Cluster that a user has protected, and of the parts of its manifest that have VMs.
+
+`kubectl delete -f` and a GitOps prune delete each object of a manifest, whatever happens to the Cluster. Templates stay
+deletable, because a rollout replaces them. The admission policy `deletion-protection` covers the Cluster's namespace
+and its Machines without a group, because all others of these two kinds must be deletable while no manager runs.
+"""
+
+from __future__ import annotations
+
+from captf_controllers.api import kinds
+from captf_controllers.api.annotations import DELETION_PROTECTION
+from captf_controllers.api.commands import kubectl
+from captf_controllers.capi.owners import owner_reference
+from captf_controllers.capi.vms_class import is_topology_owned
+from captf_controllers.json_paths import text_at
+from captf_controllers.webhooks.deletion import Deletion
+from captf_runtime.objects import Object, annotations_of, name_of
+
+
+def is_protected(cluster: Object) -> bool:
+    """Return whether a user has protected the Cluster. A mistyped value protects it too."""
+    return annotations_of(cluster).get(DELETION_PROTECTION, "false") != "false"
+
+
+def check_protection(deletion: Deletion) -> str:
+    """Return why the object of a protected Cluster must stay, or ""."""
+    if deletion.is_a(kinds.MACHINE) or _is_deleted_by_owner(deletion):
+        return ""
+    if not is_protected(deletion.cluster) or not _is_in_use(deletion) or deletion.continues_another():
+        return ""
+    name = name_of(deletion.cluster)
+    removal = kubectl("annotate", kinds.CLUSTER.resource, deletion.namespace, name, f"{DELETION_PROTECTION}-")
+    message = (
+        f"Cluster {name} is protected, and this deletion would remove its infrastructure. "
+        f"To end the protection, run: {removal}"
+    )
+    if deletion.is_a(kinds.CLUSTER):
+        return message
+    return f"{message}. To delete only this object, first run: {deletion.override_command()}"
+
+
+def _is_deleted_by_owner(deletion: Deletion) -> bool:
+    """Return whether Cluster API removes the MachineSet of an old revision, or a group that has left a topology."""
+    if deletion.is_a(kinds.MACHINE_SET) and owner_reference(deletion.obj, kinds.MACHINE_DEPLOYMENT):
+        return deletion.is_by_cluster_api
+    is_group = deletion.is_a(kinds.MACHINE_DEPLOYMENT, kinds.MACHINE_POOL)
+    return is_group and deletion.is_by_cluster_api and is_topology_owned(deletion.obj)
+
+
+def _is_in_use(deletion: Deletion) -> bool:
+    """Return False for an object that only has the Cluster's label, such as one of `captf state destroy`."""
+    if deletion.is_a(kinds.TERRAFORM_MACHINE_POOL):
+        return owner_reference(deletion.obj, kinds.MACHINE_POOL) is not None
+    if deletion.is_a(kinds.TERRAFORM_CLUSTER):
+        return text_at(deletion.cluster, "spec", "infrastructureRef", "name") == name_of(deletion.obj)
+    return True
