@@ -29,6 +29,7 @@ _SUFFIX = re.compile(rf"((v1alpha1\.)?{re.escape(_GROUP)})?")
 _ALL_NAMES = _NAMES | _OWNER_NAMES
 _KINDS = {alias: kind for kind, aliases in _ALL_NAMES.items() for alias in (kind.lower(), *aliases)}
 #: The spellings of the kinds that a shell offers.
+OWNER_SPELLINGS = tuple(map(str.lower, _OWNER_NAMES))
 SPELLINGS = (*map(str.lower, _ALL_NAMES), *(short for _, short in _NAMES.values()))
 
 
@@ -100,6 +101,17 @@ def parse_provider_pairs(arguments: Sequence[str]) -> tuple[Target, Sequence[str
     if len(arguments) <= length or (len(arguments) - length) % 2:
         raise click.UsageError("specify an object, and the old and the new address of each provider")
     return parse_target(arguments[:length]), arguments[length:]
+
+
+def parse_owner(arguments: Sequence[str]) -> Target:
+    """Parse an object as `parse_target` does, and accept only a Cluster, Machine or MachinePool."""
+    target = parse_target(arguments)
+    if target.kind not in _OWNER_NAMES:
+        owner = target.kind.removeprefix("Terraform")
+        raise click.UsageError(
+            f"Cluster API deletes a {target.kind} with its {owner}: specify {owner.lower()} NAME instead"
+        )
+    return target
 
 
 def parse_target(arguments: Sequence[str]) -> Target:

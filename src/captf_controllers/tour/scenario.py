@@ -15,6 +15,7 @@ from captf_controllers.api.kinds import (
 )
 from captf_controllers.api.owner import Owner
 from captf_controllers.localenv import manifests
+from captf_controllers.localenv.cluster_deletion import continue_cluster_deletion
 from captf_controllers.localenv.status import condition, leftovers, provisioned
 from captf_controllers.state.protection import discard
 from captf_controllers.state.reader import fetch_state
@@ -87,6 +88,16 @@ class Scenario:
     def delete(self, kind: Kind, name: str) -> None:
         with suppress(NotFound):
             self.client.delete(kind, name, self.namespace, propagation_policy="Background")
+
+    def act_as_cluster_api(self, is_done: Callable[[], bool], description: str) -> None:
+        """Continue the deletion of the Cluster, if it is terminating, until `is_done` returns True."""
+
+        def poll() -> bool:
+            continue_cluster_deletion(self.client, manifests.CLUSTER_NAME, self.namespace)
+            self._on_poll()
+            return is_done()
+
+        eventually(poll, description, timeout=self.timeout, pause=_POLL_INTERVAL)
 
     def delete_state(self, obj: Object) -> None:
         """Delete the state Secrets of an object, and remove the finalizer that would otherwise keep them."""

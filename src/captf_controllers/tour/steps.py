@@ -13,8 +13,9 @@ from pathlib import Path
 import click
 
 from captf_controllers.api import reasons
-from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER, TERRAFORM_MACHINE
+from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_MACHINE
 from captf_controllers.localenv import manifests, shims
+from captf_controllers.localenv.cluster_deletion import add_cluster_finalizer
 from captf_controllers.localenv.environment import LocalEnvironment, ManagerExitedError, find_runtime
 from captf_controllers.tour.progress import Progress, TourError
 from captf_controllers.tour.scenario import Scenario
@@ -81,7 +82,9 @@ class _Tour:
             machines = self._create()
             if keep:
                 self._wait_for_interrupt()
-            self._delete(machines[0] if lose_state else None)
+            if lose_state:
+                self._delete_without_state(machines[0])
+            self._delete_cluster(step=4 if lose_state else 2)
             self._verify_cleanup()
         except (WaitTimeoutError, ManagerExitedError, TourError, ApiError) as error:
             self.progress.report(str(error), "red")
@@ -125,56 +128,62 @@ class _Tour:
         click.echo(f"  {captf} why terraformmachine {MACHINES[0]} -n {self.scenario.namespace}")
         threading.Event().wait()
 
-    def _delete(self, without_state: Object | None) -> None:
-        """Delete everything. The machine `without_state` loses its state first, so that its deletion is held."""
-        scenario, report = self.scenario, self.progress.report
-        if without_state:
-            name = name_of(without_state)
-            self.progress.heading(f"2. Lose the Terraform state of {name}, then delete everything")
-            serial = scenario.wait_for_backup(TERRAFORM_MACHINE, name)
-            scenario.delete_state(without_state)
-            report(f"Force-deleted the state Secret of {name}", "yellow")
-        else:
-            self.progress.heading("2. Delete everything")
-        scenario.delete(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)
-        for name in MACHINES:
-            scenario.delete(TERRAFORM_MACHINE, name)
-        if without_state:
-            self._recover(without_state, serial)
-        for name in MACHINES:
-            scenario.wait_deleted(TERRAFORM_MACHINE, name)
-            report(f"TerraformMachine {name} is destroyed", "green")
-            scenario.delete(MACHINE, name)
-            scenario.delete(SECRET, f"{name}-bootstrap")
-        scenario.wait_deleted(TERRAFORM_CLUSTER, manifests.CLUSTER_NAME)
-        report(f"TerraformCluster {manifests.CLUSTER_NAME} is destroyed", "green")
-        scenario.delete(CLUSTER, manifests.CLUSTER_NAME)
-
-    def _recover(self, machine: Object, serial: int) -> None:
+    def _delete_without_state(self, machine: Object) -> None:
         """Show the held deletion of a machine, and restore the backup that lets the destroy run."""
         scenario, report, name = self.scenario, self.progress.report, name_of(machine)
+        self.progress.heading(f"2. Lose the Terraform state of {name}, then delete its Machine")
+        serial = scenario.wait_for_backup(TERRAFORM_MACHINE, name)
+        scenario.delete_state(machine)
+        report(f"Force-deleted the state Secret of {name}", "yellow")
+        self._run_captf("delete", "machine", name, "-n", scenario.namespace, "--yes", status=1)
         scenario.wait_until_held(TERRAFORM_MACHINE, name)
-        report(f"CAPTF holds the deletion of {name}, because it cannot destroy without the state", "yellow")
-        target = ("terraformmachine", name, "-n", scenario.namespace)
-        self.progress.quote(self._run_captf("why", *target))
         self.progress.heading("3. Restore the state from its backup, so that the deletion continues")
-        self._run_captf("state", "restore", *target, "--serial", str(serial), "--yes", "--wait=false")
+        target = ("terraformmachine", name, "-n", scenario.namespace)
+        self._run_captf(
+            "state", "restore", *target, "--serial", str(serial), "--yes", "--wait=false", quiet=True
+        )
         report(scenario.wait_for_event(machine, reasons.STATE_RESTORED))
+        scenario.wait_deleted(TERRAFORM_MACHINE, name)
+        report(f"TerraformMachine {name} is destroyed", "green")
 
-    def _run_captf(self, *arguments: str) -> str:
-        """Print a `captf` command, run it against the tour's API server, and return its output."""
+    def _delete_cluster(self, step: int) -> None:
+        scenario, name = self.scenario, manifests.CLUSTER_NAME
+        self.progress.heading(f"{step}. Delete the cluster")
+        add_cluster_finalizer(scenario.client, name, scenario.namespace)
+        self._run_captf("delete", "cluster", name, "-n", scenario.namespace, "--yes")
+        for machine in MACHINES:
+            scenario.delete(SECRET, f"{machine}-bootstrap")
+
+    def _run_captf(self, *arguments: str, status: int = 0, quiet: bool = False) -> None:
+        """Print a `captf` command and its output, and check its exit status. Act as Cluster API while it runs."""
         command = " ".join(["captf", *arguments])
         self.progress.report(f"$ {command}", "cyan")
-        result = subprocess.run(
+        lines = []
+        with subprocess.Popen(
             [sys.executable, "-m", "captf_controllers.cli.captf", *arguments],
             env={**os.environ, "KUBECONFIG": str(self.local_env.kubeconfig)},
-            capture_output=True,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
             text=True,
-            check=False,
-        )
-        if result.returncode != 0:
-            raise TourError(f"{command} exited with status {result.returncode}: {result.stderr.strip()}")
-        return result.stdout
+        ) as process:
+
+            def copy_output() -> None:
+                for line in process.stdout or ():
+                    lines.append(line)
+                    if not quiet:
+                        self.progress.quote(line)
+
+            copying = threading.Thread(target=copy_output)
+            copying.start()
+            try:
+                self.scenario.act_as_cluster_api(lambda: process.poll() is not None, f"{command} exits")
+            finally:
+                process.kill()
+                copying.join()
+        if process.returncode != status:
+            raise TourError(
+                f"{command} exited with status {process.returncode}: {''.join(lines[-1:]).strip()}"
+            )
 
     def _verify_cleanup(self) -> None:
         if remaining := self.scenario.wait_for_cleanup():

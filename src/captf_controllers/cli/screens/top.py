@@ -1,6 +1,6 @@
 """``captf top``: show the status of all clusters, machines and pools on one screen.
 
-It also reads the Machines, the managers' Leases and the retained states, but works without them.
+It also reads the Clusters, the Machines, the managers' Leases and the retained states, but works without them.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import shutil
 import sys
 import threading
 from collections import Counter, defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import datetime
 from functools import partial
@@ -28,8 +28,14 @@ from captf_controllers.advice.classification import (
     machine_name,
     with_machine,
 )
-from captf_controllers.api import labels
-from captf_controllers.api.kinds import MACHINE, WORKLOAD_KINDS
+from captf_controllers.api import labels, names
+from captf_controllers.api.kinds import (
+    CLUSTER,
+    MACHINE,
+    TERRAFORM_MACHINE,
+    TERRAFORM_MACHINE_POOL,
+    WORKLOAD_KINDS,
+)
 from captf_controllers.cli.connection import Connection
 from captf_controllers.cli.documents import FORMATS, print_document
 from captf_controllers.cli.election import read_managers
@@ -50,7 +56,15 @@ from captf_controllers.cli.target import Target
 from captf_controllers.cli.why.diagnosis import age
 from captf_controllers.observe.retained_states import retained_keys
 from captf_runtime.client.errors import ApiError
-from captf_runtime.objects import Kind, Object, format_time, labels_of, name_of, namespace_of
+from captf_runtime.objects import (
+    Kind,
+    Object,
+    deletion_timestamp_of,
+    format_time,
+    labels_of,
+    name_of,
+    namespace_of,
+)
 
 if TYPE_CHECKING:
     from captf_runtime.cache import Cache, Event
@@ -72,15 +86,21 @@ _RETAINED_READ_SECONDS: Final = 300.0
 _MAX_WITH_SAME_REASON: Final = 3
 #: On a screen narrower than this, the summary of an object is printed on its own line.
 _WIDE: Final = 110
+#: The kinds that add details to the rows, if the user may list them.
+_OPTIONAL_KINDS: Final = (MACHINE, CLUSTER)
 
 
 class Row(NamedTuple):
-    """One object in the table. ``cluster`` is the namespace and the name of its Cluster."""
+    """One object in the table. ``cluster`` is the namespace and the name of its Cluster.
+
+    ``cluster_deleted`` is when the deletion of that Cluster began.
+    """
 
     cluster: tuple[str, str]
     target: Target
     status: Classification
     machine: str = ""
+    cluster_deleted: datetime | None = None
 
     @classmethod
     def of(cls, obj: Object) -> Row:
@@ -93,16 +113,46 @@ class Row(NamedTuple):
         return URGENCY[self.status.state], since.timestamp() if since else 0.0, self.target.name
 
 
+class Deletion(NamedTuple):
+    """A Cluster that is being deleted, and the numbers of its remaining machines and pools."""
+
+    namespace: str
+    name: str
+    since: datetime
+    machines: int
+    pools: int
+
+    def describe(self, now: datetime) -> str:
+        counts = {"machine": self.machines, "pool": self.pools}
+        left = " and ".join(f"{n} {what}{'s' if n > 1 else ''}" for what, n in counts.items() if n)
+        return f"deleting for {age(now - self.since)}, {left or 'only its own infrastructure'} left"
+
+
+def deletions(rows: Iterable[Row]) -> dict[tuple[str, str], Deletion]:
+    """Return the progress of each Cluster that is being deleted."""
+    kinds: defaultdict[tuple[str, str, datetime], Counter[str]] = defaultdict(Counter)
+    for row in rows:
+        if row.cluster_deleted:
+            kinds[*row.cluster, row.cluster_deleted][row.target.kind] += 1
+    return {
+        key[:2]: Deletion(*key, left[TERRAFORM_MACHINE.kind], left[TERRAFORM_MACHINE_POOL.kind])
+        for key, left in sorted(kinds.items())
+    }
+
+
 class Fleet:
-    """The rows of all objects, and the Machines that can change a row. Watches may update it during a read."""
+    """The rows of all objects, and the owners that can change a row. Watches may update it during a read."""
 
     def __init__(self) -> None:
         self._rows: dict[tuple[str, str, str], Row] = {}
         self._machines: dict[tuple[str, str], Object] = {}
+        self._deleted_clusters: dict[tuple[str, str], datetime | None] = {}
 
     def put(self, obj: Object, now: datetime) -> None:
         kind, namespace, name = obj["kind"], namespace_of(obj), name_of(obj)
-        if kind != MACHINE.kind:
+        if kind == CLUSTER.kind:
+            self._deleted_clusters[namespace, names.label_value(name)] = deletion_timestamp_of(obj)
+        elif kind != MACHINE.kind:
             self._rows[kind, namespace, name] = Row.of(obj)
         elif classify_machine(obj, now):
             self._machines[namespace, name] = obj
@@ -112,12 +162,16 @@ class Fleet:
     def remove(self, kind: str, namespace: str, name: str) -> None:
         if kind == MACHINE.kind:
             self._machines.pop((namespace, name), None)
+        elif kind == CLUSTER.kind:
+            self._deleted_clusters.pop((namespace, names.label_value(name)), None)
         else:
             self._rows.pop((kind, namespace, name), None)
 
     def rows(self, now: datetime) -> list[Row]:
         rows = []
         for row in self._rows.copy().values():
+            if deleted := self._deleted_clusters.get(row.cluster):
+                row = row._replace(cluster_deleted=deleted)
             machine = self._machines.get((row.cluster[0], row.machine))
             rows.append(row._replace(status=with_machine(row.status, machine, now)) if machine else row)
         return rows
@@ -150,8 +204,9 @@ def read(connection: Connection, namespace: str) -> list[Row]:
     fleet = Fleet()
     for kind in WORKLOAD_KINDS:
         _read_kind(connection, kind, namespace, fleet)
-    with suppress(ApiError):
-        _read_kind(connection, MACHINE, namespace, fleet)
+    for kind in _OPTIONAL_KINDS:
+        with suppress(ApiError):
+            _read_kind(connection, kind, namespace, fleet)
     return fleet.rows(connection.clock.now())
 
 
@@ -247,9 +302,10 @@ def _watch(connection: Connection, namespace: str, fleet: Fleet) -> Cache:
     kinds = list(WORKLOAD_KINDS)
     for kind in kinds:
         next(connection.client.pages(kind, namespace, limit=1))
-    with suppress(ApiError):
-        next(connection.client.pages(MACHINE, namespace, limit=1))
-        kinds.append(MACHINE)
+    for kind in _OPTIONAL_KINDS:
+        with suppress(ApiError):
+            next(connection.client.pages(kind, namespace, limit=1))
+            kinds.append(kind)
     cache = Cache(connection.client, resync_period=0)
     for kind in kinds:
         cache.informer(kind, namespace=namespace).add_handler(partial(on_event, kind), name="top")
@@ -259,7 +315,7 @@ def _watch(connection: Connection, namespace: str, fleet: Fleet) -> Cache:
 
 def _watch_error(cache: Cache) -> str:
     """Return why the view is outdated, or "". The informer of a user who may not watch Machines keeps listing them."""
-    errors = (informer.last_error for informer in cache.informers if informer.scope.kind != MACHINE)
+    errors = (informer.last_error for informer in cache.informers if informer.scope.kind in WORKLOAD_KINDS)
     return str(next(filter(None, errors), ""))
 
 
@@ -271,7 +327,7 @@ def _footer(cache: Cache) -> Line:
     return [Span("Run captf why KIND/NAME -n NAMESPACE for details. Press q or Ctrl-C to quit.", "faint")]
 
 
-def screen(rows: Iterable[Row], now: datetime, height: int = sys.maxsize, width: int = _WIDE) -> list[Line]:
+def screen(rows: Sequence[Row], now: datetime, height: int = sys.maxsize, width: int = _WIDE) -> list[Line]:
     """Render one line per cluster and per object that is not ready, limited to the ``height`` most urgent."""
     counts: defaultdict[tuple[str, str], Counter[State]] = defaultdict(Counter)
     listed = []
@@ -290,14 +346,17 @@ def screen(rows: Iterable[Row], now: datetime, height: int = sys.maxsize, width:
     under: defaultdict[tuple[str, str], list[Line]] = defaultdict(list)
     for row, line in zip(shown, cells, strict=True):
         under[row.cluster] += [line[:-1], [Span("    "), line[-1]]] if tall else [line]
+    deleting = deletions(rows)
     others = sorted(
-        counts.keys() - under, key=lambda key: (min(URGENCY[state] for state in counts[key]), key)
+        counts.keys() - under,
+        key=lambda key: (min(URGENCY[state] for state in counts[key]), key not in deleting, key),
     )
     body: list[Line] = []
     for cluster in (*under, *others):
-        body.append(
-            [Span(f"{cluster[0]}/{cluster[1] or '(no cluster)'}", "strong"), *_counts(counts[cluster])]
-        )
+        title = [Span(f"{cluster[0]}/{cluster[1] or '(no cluster)'}", "strong")]
+        if deletion := deleting.get(cluster):
+            title.append(Span(f"  {deletion.describe(now)}:", "yellow"))
+        body.append([*title, *_counts(counts[cluster])])
         body += under.get(cluster, ())
     time = f"{now:%H:%M:%S} UTC" if tall else format_time(now)
     lines = [[Span(time, "faint"), *total], [], *([head] if shown else []), *body[:room]]
@@ -347,7 +406,7 @@ def _cells(row: Row, now: datetime) -> Line:
     ]
 
 
-def as_document(rows: Iterable[Row], now: datetime, warnings: Iterable[str] = ()) -> Object:
+def as_document(rows: Sequence[Row], now: datetime, warnings: Iterable[str] = ()) -> Object:
     """Return the JSON output, which lists every object, the most urgent first."""
     objects = [
         {
@@ -363,6 +422,11 @@ def as_document(rows: Iterable[Row], now: datetime, warnings: Iterable[str] = ()
             "progress": status.progress,
             "retryTime": status.retry_time,
         }
-        for (namespace, cluster), target, status, _ in sorted(rows, key=Row.order)
+        for (namespace, cluster), target, status, *_ in sorted(rows, key=Row.order)
     ]
-    return {"time": format_time(now), "warnings": list(warnings), "objects": msgspec.to_builtins(objects)}
+    return {
+        "time": format_time(now),
+        "warnings": list(warnings),
+        "deletingClusters": msgspec.to_builtins([one._asdict() for one in deletions(rows).values()]),
+        "objects": msgspec.to_builtins(objects),
+    }
