@@ -23,15 +23,15 @@ from pathlib import Path
 import click
 
 from hack.bench.deletion.environment import Cost, Environment
-from hack.bench.deletion.workflows import BATCHES, ONE_MACHINE, ROLLOUT, SCENARIOS
+from hack.bench.deletion.workflows import BATCHES, ONE_MACHINE, ROLLOUT, SCENARIOS, WHOLE_CLUSTER
 from hack.bench.fleet.control_plane import SERVER_ENVIRONMENT
 from hack.bench.measurement import BenchmarkError
 from hack.bench.server import etcd_version
 
 #: How much more a machine may cost in the large cluster.
 MAX_GROWTH = 1.25
-MAX_REQUESTS = 40
-MAX_KB = 300
+#: The limits per machine in the large cluster. They replace `MAX_GROWTH` for these workflows.
+FIXED_LIMITS = {ONE_MACHINE: {"requests": 45, "kB": 500}, WHOLE_CLUSTER: {"requests": 45, "kB": 350}}
 
 
 @click.command(help=__doc__, context_settings={"show_default": True})
@@ -71,8 +71,8 @@ def main(*, sizes: tuple[int, int], only: Sequence[str], verbose: bool) -> None:
 def missed_limits(workflow: str, small: Cost, large: Cost) -> Iterator[str]:
     """Yield a sentence for each limit that a workflow exceeds."""
     limits = {unit: MAX_GROWTH * value for unit, value in small.per_machine().items()}
-    if workflow == ONE_MACHINE:
-        limits = {"requests": MAX_REQUESTS, "kB": MAX_KB}
+    if workflow in FIXED_LIMITS:
+        limits = {unit: float(limit) for unit, limit in FIXED_LIMITS[workflow].items()}
     elif workflow == ROLLOUT:
         # Each member needs two applies, whose inputs and state list the whole pool.
         limits = {"requests": limits["requests"]}

@@ -22,6 +22,7 @@ from hack.bench.deletion.environment import Cost, Environment
 from hack.bench.fleet.simulation import create
 
 ONE_MACHINE = "Delete one machine"
+WHOLE_CLUSTER = "Delete a cluster"
 ROLLOUT = "Roll a pool out"
 BATCHES = "Roll a pool out with `maxSurge: 10%`"
 #: The number of machines that are measured in the workflows that handle one machine at a time.
@@ -50,7 +51,7 @@ def cluster(env: Environment, size: int) -> Results:
         _delete(env, TERRAFORM_CLUSTER, ObjectKey(namespace, manifests.CLUSTER_NAME))
         env.wait("objects of the cluster", lambda: env.count(namespace, TERRAFORM_CLUSTER, JOB))
         _patch_cluster(env, namespace, finalizers=None)
-    yield "Delete a cluster", cost
+    yield WHOLE_CLUSTER, cost
 
 
 def rescue(env: Environment, size: int) -> Results:
