@@ -26,6 +26,8 @@ def test_deletion_does_what_its_preview_shows(
     real: RealCluster, artifacts: Artifacts, report: Report
 ) -> None:
     report("a pool with one member, a worker with deletionPolicy Retain, a LoadBalancer Service and a volume")
+    # The result would also list the containers that an earlier scenario has removed by hand.
+    real.kubectl("delete", "secrets", "--selector=captf.io/not-found")
     if not real.machines(POOL_MEMBERS):
         apply_pool(real, replicas=1)
     _, worker = min(real.machines(WORKERS).items())
