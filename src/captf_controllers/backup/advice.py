@@ -340,7 +340,7 @@ def _states_of(machine: Object, states: SavedStates) -> list[SavedState]:
 
 
 def _described(state: SavedState) -> list[str]:
-    return [f"{address} ({one})" for address, one in (state.resources or {}).items() if any(one)]
+    return [f"{address} ({one})" for address, one in (state.resources or {}).items() if one.name or one.id]
 
 
 def _resource_lines(states: Sequence[SavedState]) -> list[str]:

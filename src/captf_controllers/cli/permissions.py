@@ -55,6 +55,7 @@ _NEEDS: Final = {
     "state backups": _READ_STATE,
     "state show": f"{_READ_STATE} The command also reads Leases and Pods.",
     "state retained": f"get and list on Secrets, list on {_KINDS}, and get on Clusters.",
+    "state notes": "list on Secrets.",
     "state not-found": "list on Secrets.",
     "state destroy": (
         "the same as captf why, and create and delete on the object's kind. It checks other namespaces if you may list "

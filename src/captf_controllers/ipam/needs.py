@@ -93,8 +93,8 @@ def foreign_claim(need: Need, claim: Object, uid: str) -> Gate | None:
         return None
     if labels.NOT_FOUND in labels_of(claim):
         return unavailable(
-            f"{need} is kept for an earlier machine with this name, whose instance was not found and may still have "
-            "the address. Look for it with captf state not-found. If it no longer exists, delete the claim"
+            f"{need} is kept for an earlier machine with this name, whose resources may still exist and have "
+            "the address. List them with captf state notes. If they no longer exist, delete the claim"
         )
     if labels_of(claim).get(labels.OWNER_UID, uid) != uid:
         return unavailable(

@@ -17,6 +17,7 @@ from captf_controllers.api.workspace import WorkspaceSpec
 from captf_controllers.cache.revalidation import RevalidatingClient
 from captf_controllers.cache.seen_unpaused import SeenUnpaused
 from captf_controllers.contract.outputs import OutputFacts, OutputsResult, health_observation
+from captf_controllers.deletion.record import DeletionRecord
 from captf_controllers.inputs.build import InputsRequest
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.leases import Leases
@@ -43,6 +44,8 @@ class Outcome:
     requeue_after: float = 0.0
     #: If this is not empty, the finalizer is removed and these events are emitted afterwards.
     release_events: Sequence[EventSpec] = ()
+    #: The record to log with `release_events`.
+    record: DeletionRecord | None = None
     #: An error to raise after the status has been written.
     error: Exception | None = None
 

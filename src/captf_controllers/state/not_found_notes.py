@@ -1,7 +1,8 @@
-"""Stores notes of the resources that a Job may remove from a state without having found them.
+"""Stores notes of the resources that leave a state without being destroyed, and so may still exist.
 
-Such a resource may still exist, for example on another host. An apply or a destroy drops only what an earlier Job has
-missed too, or has failed to read, so the note can be written before the Job starts.
+A note is written before the Job that may drop its resources, and corrected after that Job. For example, an apply or a
+destroy drops a missing resource only if an earlier Job has missed it too, or has failed to read it. Only a forgotten
+resource is noted after its Job, because only the plan shows it.
 
 A note is a Secret with addresses, names and IDs, and has no other part of the state. Nothing is ever destroyed from
 it, because an ID may belong to someone else by then.
@@ -13,7 +14,7 @@ from base64 import b64encode
 from collections.abc import Collection, Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Final, Literal
 
 import msgspec
 
@@ -49,20 +50,30 @@ _MAX_RESOURCES: Final = 250
 _MAX_ADDRESS_BYTES: Final = 1024
 
 
-class NotedResource(msgspec.Struct, frozen=True):
-    """A resource that was not found. See `state.descriptions` for its name and ID."""
+#: Why resources have left the state: no Job found them, a user's edit removed them, the module has `destroy = false`,
+#: a user abandoned their object, or they have an argument such as `skip_destroy`.
+NoteReason = Literal["NotFound", "Removed", "Forgotten", "Abandoned", "KeptByArgument"]
+
+
+class NotedResource(msgspec.Struct, frozen=True, omit_defaults=True, rename="camel"):
+    """A resource with the fields of its `state.descriptions.Description`."""
 
     address: str
     name: str
     id: str
+    left_by: str = ""
 
 
-class Note(msgspec.Struct, frozen=True):
-    """The content of a note: the kind and the name of an object, and its resources that were not found."""
+class Note(msgspec.Struct, frozen=True, omit_defaults=True):
+    """The content of a note: the kind and the name of an object, and its resources that may still exist.
+
+    Only the note of an abandon can have no resources. The object then had no readable state or backup.
+    """
 
     kind: str
     name: str
     resources: tuple[NotedResource, ...]
+    reason: NoteReason = "NotFound"
 
 
 def resources_to_note(client: Verbs, owner: Owner, missing: Missing, missed: Collection[str]) -> Resources:
@@ -74,7 +85,7 @@ def resources_to_note(client: Verbs, owner: Owner, missing: Missing, missed: Col
     Raises:
         StateUnreadable: the state has become unreadable.
     """
-    resources = _stored_resources(client, owner)
+    resources = stored_resources(client, owner)
     if missing.to_note - missing.removed - resources.keys():
         # A plan has another address for a deposed object, or after a `moved` block. It may mean any resource.
         return resources
@@ -82,9 +93,18 @@ def resources_to_note(client: Verbs, owner: Owner, missing: Missing, missed: Col
 
 
 def write_notes(
-    client: Verbs, owner: Owner, cluster: str, resources: Resources, job: str, now: datetime
+    client: Verbs,
+    owner: Owner,
+    cluster: str,
+    resources: Resources,
+    job: str,
+    now: datetime,
+    reason: NoteReason = "NotFound",
 ) -> None:
-    """Store the notes for a Job that is about to start. A retry renews the notes of the previous attempt."""
+    """Store the notes for a Job that is about to start. A retry renews the notes of the previous attempt.
+
+    If `job` is "", the notes are final. A terminating namespace gets none.
+    """
     annotations = {storage_keys.NOTED_FOR_JOB: job, storage_keys.EXPIRES_AT: format_time(now + KEPT_FOR)}
     note_labels = {
         labels.NOT_FOUND: owner.uid,
@@ -93,35 +113,52 @@ def write_notes(
         labels.MANAGED: labels.TRUE,
         labels.MOVE: "",
     }
-    noted = list(_entries(resources))
-    for start in range(0, len(noted), _MAX_RESOURCES):
-        content = msgspec.json.encode(
-            Note(owner.kind, owner.name, tuple(noted[start : start + _MAX_RESOURCES]))
-        )
-        suffix = names.digest(owner.uid + content.decode())[:8]
-        name = names.bounded("captf-not-found-", kind_short(owner.kind), f"{owner.name}-{suffix}")
+    noted = tuple(entries_of(resources))
+    parts = [noted[start : start + _MAX_RESOURCES] for start in range(0, len(noted), _MAX_RESOURCES)]
+    if not parts and reason == "Abandoned":
+        parts = [()]
+    for part in parts:
+        note = Note(owner.kind, owner.name, part, reason)
+        suffix = names.digest(owner.uid + msgspec.json.encode(note).decode())[:8]
+        name = names.bounded("captf-note-", kind_short(owner.kind), f"{owner.name}-{suffix}")
         metadata = {"name": name, "labels": note_labels, "annotations": annotations}
-        secret = {"metadata": metadata, "type": "Opaque", "data": {_DATA_KEY: b64encode(content).decode()}}
         try:
-            client.create(SECRET, secret, owner.namespace)
+            client.create(
+                SECRET, {"metadata": metadata, "type": "Opaque", "data": _data(note)}, owner.namespace
+            )
         except AlreadyExists:
-            client.patch(SECRET, name, {"metadata": {"annotations": annotations}}, owner.namespace)
+            renewed = {"metadata": {"annotations": annotations}, "data": _data(note)}
+            client.patch(SECRET, name, renewed, owner.namespace)
         except NamespaceTerminating:
             return  # The namespace rejects the Job too, which is reported with the next steps.
 
 
-def withdraw_notes(client: Verbs, owner: Owner, job: str, *, found_all: bool) -> None:
-    """Delete the notes of a finished Job, if it has found their resources or has left them in the state."""
+def withdraw_notes(client: Verbs, owner: Owner, job: str, *, found_all: bool, may_run: bool) -> None:
+    """Remove from the notes of a finished Job the resources that it has left in the state, and delete empty notes.
+
+    Args:
+        found_all: the Job has found all resources, so none of them is missing.
+        may_run: the Job has no result, so its pod may still drop resources. Only the notes of arguments are then
+            corrected, because they name resources that an apply usually keeps.
+    """
     selector = f"{labels.NOT_FOUND}={owner.uid}"
     listed = client.list(SECRET, owner.namespace, label_selector=selector)
     secrets = [one for one in listed if annotations_of(one).get(storage_keys.NOTED_FOR_JOB) == job]
-    tracked: set[NotedResource] = set()
-    if secrets and not found_all:
+    tracked: set[tuple[str, str, str]] = set()
+    if secrets:
         with suppress(StateUnreadable):
-            tracked = set(_entries(_stored_resources(client, owner)))
+            tracked = {(one.address, one.name, one.id) for one in entries_of(stored_resources(client, owner))}
     for secret in secrets:
-        if found_all or ((note := read_note(secret)) and tracked.issuperset(note.resources)):
+        note = read_note(secret)
+        if note is None or (may_run and note.reason != "KeptByArgument"):
+            continue
+        gone = tuple(one for one in note.resources if (one.address, one.name, one.id) not in tracked)
+        if not gone or (found_all and note.reason == "NotFound"):
             _delete(client, secret)
+        elif gone != note.resources and note.reason != "NotFound":
+            with suppress(NotFound):
+                data = _data(msgspec.structs.replace(note, resources=gone))
+                client.patch(SECRET, name_of(secret), {"data": data}, owner.namespace)
 
 
 def notes_of(client: Verbs, owner: Owner) -> list[Object]:
@@ -162,14 +199,20 @@ def delete_expired_notes(client: Verbs, namespace: str, now: datetime) -> None:
                 _delete(client, secret)
 
 
-def _stored_resources(client: Verbs, owner: Owner) -> Resources:
+def stored_resources(client: Verbs, owner: Owner) -> Resources:
+    """Return the resources of an object's state. Raise `StateUnreadable` if that is unreadable."""
     chunks = fetch_state(client, owner.namespace, owner.suffix)
     return managed_resources(names.state_secret(owner.suffix), chunks)
 
 
-def _entries(resources: Resources) -> Iterator[NotedResource]:
-    for address, description in resources.items():
-        yield NotedResource(elide_middle(address, _MAX_ADDRESS_BYTES), description.name, description.id)
+def entries_of(resources: Resources) -> Iterator[NotedResource]:
+    """Yield the resources as a note stores them."""
+    for address, one in resources.items():
+        yield NotedResource(elide_middle(address, _MAX_ADDRESS_BYTES), one.name, one.id, one.left_by)
+
+
+def _data(note: Note) -> dict[str, str]:
+    return {_DATA_KEY: b64encode(msgspec.json.encode(note)).decode()}
 
 
 def _delete(client: Verbs, secret: Object) -> None:

@@ -395,7 +395,7 @@ def test_held_deletion_is_predicted_and_ends_with_the_output_of_why(site: Site) 
     site.harness.annotate(TFM, "web", abandon_infrastructure=site.effect("web")["uid"])
     finished = document(site.delete("cluster prod --yes -o json"))["result"]
     assert [one["name"] for one in finished["destroyed"]] == ["prod"]
-    assert [(one["name"], one["reason"]) for one in finished["mayRemain"]] == [("web", "Unconfirmed")]
+    assert [(one["name"], one["reason"]) for one in finished["mayRemain"]] == [("web", "Abandoned")]
 
 
 @pytest.mark.parametrize(

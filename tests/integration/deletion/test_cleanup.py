@@ -91,13 +91,15 @@ def test_only_backups_jobs_and_pods_are_left_to_the_garbage_collector(
     (backup,) = case.backups()
     assert [(one.uid, one.controller) for one in owner_references(backup)] == [(case.uid, False)]
     run_steps(case, end)
-    left = {item for item in owned_object_names(case) if not item.startswith(("Job/", "Pod/"))}
+    notes = {item for item in owned_object_names(case) if item.startswith("Secret/captf-note-")}
+    assert len(notes) == (end is reconcile.abandons)
+    left = {item for item in owned_object_names(case) - notes if not item.startswith(("Job/", "Pod/"))}
     assert left == {f"Secret/{name_of(backup)}"} != owned_object_names(case)
     assert name_of(backup) not in deleted_by_manager(case.harness)
     run_steps(case, do.collect_garbage)
     assert case.backups()
     run_steps(case, do.remove_all_finalizers, do.collect_garbage)
-    assert owned_object_names(case) == set()
+    assert owned_object_names(case) == notes
 
 
 @pytest.mark.acceptance("CG1", "CG16", "CG18")
@@ -158,7 +160,9 @@ def test_each_kind_of_release_cleans_up_and_records_only_its_own_events(
     assert object_names(case.harness, SECRET).isdisjoint(case.inputs_secrets)
     run_steps(case, do.settle, check.message_contains(end.events[-1], case.finalizer))
     if end is reconcile.finishes_destroy:
-        assert case.event_messages("Destroyed") == ["Infrastructure destroyed; state and inputs removed"]
+        assert case.event_messages("Destroyed") == [
+            "Infrastructure destroyed; state and inputs removed. Destroyed: x.r0"
+        ]
     if end is reconcile.abandons:
         run_steps(case, check.event_once("InfrastructureAbandoned", "Warning"))
 

@@ -119,9 +119,9 @@ def _read_notes(client: Client, selection: Selection, effects: Sequence[Effect])
         None, map(read_note, client.list(SECRET, selection.namespace, label_selector=selector))
     ):
         resources = tuple(
-            Resource(one.address, one.name, one.id)
+            Resource(one.address, one.name, one.id, one.left_by)
             for one in note.resources
             if not member or member in names.member_names_in(note.name, one.address)
         )
         if resources or not note.resources:
-            yield Group(note.kind, note.name, resources, "NotFound")
+            yield Group(note.kind, note.name, resources, note.reason)

@@ -1,0 +1,178 @@
+"""Writes the notes of the resources that a Job or an abandon leaves behind, and collects the record of a deletion."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import suppress
+from typing import NamedTuple
+
+import msgspec
+
+from captf_controllers.api import labels, storage_keys
+from captf_controllers.api.workspace import Operation
+from captf_controllers.deletion.decision import Cleanup
+from captf_controllers.deletion.record import (
+    DeletionRecord,
+    Listing,
+    listing_of,
+    next_listing,
+    stored_listing,
+)
+from captf_controllers.jobs.outcomes import FinishedJob
+from captf_controllers.observe.evidence import Evidence
+from captf_controllers.reconcile.scope import Scope
+from captf_controllers.runner.plan.missing import resource_id
+from captf_controllers.state.backups import fetch_backup, list_backups
+from captf_controllers.state.descriptions import Description, Resources, left_behind, managed_resources
+from captf_controllers.state.not_found_notes import (
+    Note,
+    NoteReason,
+    read_note,
+    stored_resources,
+    withdraw_notes,
+    write_notes,
+)
+from captf_controllers.state.parsing import StateUnreadable
+from captf_controllers.status.rejections import safe_message
+from captf_runtime.client.errors import ApiError, NotFound
+from captf_runtime.client.verbs import Verbs
+from captf_runtime.objects import SECRET
+
+#: The `outcome` of a deletion's record, and the `reason` label of the decision metric, for each mode of the cleanup.
+OUTCOMES = {
+    "destroyed": "Destroyed",
+    "no-state": "NoState",
+    "abandoned": "Abandoned",
+    "retained": "Retained",
+    "released": "RetainedElsewhere",
+}
+
+
+class Noted(NamedTuple):
+    """Whether a Job that is about to start has a note, and the value of its annotation `captf.io/resources`."""
+
+    has_note: bool = False
+    listing: str = ""
+
+
+def note_before_job(scope: Scope, op: Operation, job: str) -> Noted:
+    """Note the resources that a Job's edit removes, and those that its provider would leave behind.
+
+    Raises:
+        StateUnreadable: the state or its edited copy has become unreadable.
+    """
+    request = scope.restore.start
+    edited = request.backup if request and request.edit and op in ("restore", "destroy") else None
+    may_delete = op in ("apply", "destroy")
+    if scope.state is None or not scope.state.managed_resources or not (edited or may_delete):
+        return Noted()
+    stored = stored_resources(scope.client, scope.owner)
+    remaining = stored
+    if edited:
+        remaining = managed_resources(edited.name, fetch_backup(scope.client, scope.namespace, edited))
+    removed = {address: one for address, one in stored.items() if address not in remaining}
+    noted: dict[NoteReason, Resources] = {
+        "Removed": removed,
+        "KeptByArgument": left_behind(remaining) if may_delete else {},
+    }
+    for reason, resources in noted.items():
+        write_notes(scope.client, scope.owner, scope.cluster_name, resources, job, scope.now, reason)
+    has_note = any(noted.values())
+    if op != "destroy":
+        return Noted(has_note)
+    listing = next_listing(stored_listing(scope.jobs.views), remaining, removed)
+    return Noted(has_note, msgspec.json.encode(listing).decode())
+
+
+def note_after_jobs(scope: Scope) -> None:
+    """Correct the notes of each newly finished Job, and note the resources that it has forgotten."""
+    for job in scope.jobs.finished:
+        if not job.is_new:
+            continue
+        if job.job.marked(storage_keys.HAS_NOTE):
+            found_all = job.succeeded and job.verification is not None and job.verification.has_found_all
+            withdraw_notes(
+                scope.client, scope.owner, job.name, found_all=found_all, may_run=job.result is None
+            )
+        if forgotten := _forgotten_resources(scope.client, scope, job):
+            # Without a Job's name, no withdrawal changes the note.
+            _try_to_note(scope, forgotten, "Forgotten")
+
+
+def _forgotten_resources(client: Verbs, evidence: Evidence, job: FinishedJob) -> Resources:
+    """Describe the resources that a Job has forgotten, from the copies of the state before it.
+
+    If no copy has one of them, the runner's text becomes a further entry.
+    """
+    if job.result is None or not job.result.forgotten:
+        return {}
+    wanted = set(job.result.forgotten_ids)
+    found: dict[str, Description] = {}
+    for resources in _earlier_resources(client, evidence):
+        found = {address: one for address, one in resources.items() if resource_id(address) in wanted} | found
+        if wanted and len(found) >= len(wanted):
+            return found
+    return found | {job.result.forgotten: Description()}
+
+
+def _earlier_resources(client: Verbs, evidence: Evidence) -> Iterator[Resources]:
+    listing = stored_listing(evidence.jobs.views)
+    yield {one.address: Description(one.name, one.id) for one in listing.resources}
+    yield from _resources_in_backups(client, evidence)
+
+
+def _resources_in_backups(client: Verbs, evidence: Evidence) -> Iterator[Resources]:
+    """Yield the resources of each readable backup, newest first."""
+    for backup in list_backups(client, evidence.namespace, evidence.owner.suffix):
+        with suppress(NotFound, StateUnreadable):
+            yield managed_resources(backup.name, fetch_backup(client, evidence.namespace, backup))
+
+
+def record_deletion(scope: Scope, step: Cleanup) -> DeletionRecord:
+    """Return the record of a deletion, and write the note of an abandon. Call this before the state is deleted."""
+    outcome = OUTCOMES[step.mode]
+    if step.mode == "released":
+        return DeletionRecord(outcome, Listing())
+    if step.mode == "retained":
+        return DeletionRecord(outcome, listing_of(_known_resources(scope.client, scope)))
+    if step.mode == "abandoned":
+        notes = _notes(scope.client, scope)
+        resources = _known_resources(scope.client, scope)
+        # An interrupted cleanup has written the note, and may have deleted the state since.
+        is_noted = any(note.reason == "Abandoned" for note in notes)
+        if not (is_noted or scope.namespace_terminating or scope.leases.live()):
+            _try_to_note(scope, resources, "Abandoned")
+        earlier = [note for note in notes if note.reason != "Abandoned"]
+        return DeletionRecord(outcome, listing_of(resources), earlier, step.detail)
+    # The cache shows each note but one that this reconcile has written.
+    forgot = any(job.result and job.result.forgotten for job in scope.jobs.finished)
+    notes = _notes(scope.client if forgot else scope.client.cached, scope)
+    return DeletionRecord(outcome, stored_listing(scope.jobs.views), notes)
+
+
+def _known_resources(client: Verbs, evidence: Evidence) -> Resources:
+    """Return the resources in the state. If that is lost, outdated or unreadable, add those in the newest backup."""
+    stored: Resources = {}
+    with suppress(StateUnreadable):
+        stored = stored_resources(client, evidence.owner)
+    if evidence.state_hold is None:
+        return stored
+    return {**next(_resources_in_backups(client, evidence), {}), **stored}
+
+
+def _notes(client: Verbs, evidence: Evidence) -> list[Note]:
+    secrets = client.list(SECRET, evidence.namespace, label_selector=f"{labels.NOT_FOUND}={evidence.uid}")
+    return [note for secret in secrets if (note := read_note(secret))]
+
+
+def _try_to_note(scope: Scope, resources: Resources, reason: NoteReason) -> None:
+    """Write a note that must not hold the object. If that fails, the log names the resources instead."""
+    try:
+        write_notes(scope.client, scope.owner, scope.cluster_name, resources, "", scope.now, reason)
+    except ApiError as error:
+        scope.ctx.logger.warning(
+            "failed to write the note of resources that keep running",
+            reason=reason,
+            resources={address: one.id for address, one in resources.items()},
+            why=safe_message(error),
+        )
