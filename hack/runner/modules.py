@@ -22,7 +22,7 @@ CODECS = (
 
 _PACKAGE = "captf_controllers.runner"
 #: The standard library works without these modules, or imports them only for its self-tests and interactive help.
-#: Without `_hashlib`, the hashes are those of the interpreter, so that only the sidecar initializes OpenSSL.
+#: Without `_hashlib`, `hashlib` uses the built-in hash functions, so that only the sidecar initializes OpenSSL.
 _LEFT_OUT = (
     *("_hashlib", "_typing", "_uuid", "bz2", "lzma"),
     *("argparse", "doctest", "getopt", "pdb", "pydoc", "test", "tracemalloc", "unittest"),

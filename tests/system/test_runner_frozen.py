@@ -177,7 +177,7 @@ def test_sigterm_stops_pid_1_while_it_starts(tree: Tree, command: str) -> None:
 
 def is_runner_with_a_handler(pid: int) -> bool:
     status = dict(line.split(":\t", 1) for line in Path(f"/proc/{pid}/status").read_text().splitlines())
-    # Python's own first handler is that of SIGINT.
+    # Python also handles SIGINT, so a missing handler of SIGTERM in main.c cannot prolong the wait.
     return status["Name"] == "runner" and bool(int(status["SigCgt"], 16) >> (signal.SIGINT - 1) & 1)
 
 
