@@ -75,11 +75,26 @@ def test_secret_in_a_state_that_terraform_could_not_store_is_redacted(image: Fak
     assert ("login with (sensitive)" in ran.log, PASSWORD in ran.log) == (True, False)
 
 
+@pytest.mark.parametrize("type_", ["action_progress", "action_errored"])
+def test_generated_secret_that_an_action_prints_is_redacted(type_: str) -> None:
+    known = Redactor()
+    logged: list[str] = []
+    held = HeldOutput(lambda line: logged.append(known.redact(line)), Log())
+    held.add(json.dumps(PROVISIONER | {"type": type_}))
+
+    def learn_secrets() -> bool:
+        add_state(known, json.loads(STATE))
+        return True
+
+    held.release(learn_secrets)
+    assert [json.loads(line)["@message"] for line in logged] == ["login with (sensitive)"]
+
+
 def test_output_of_a_provisioner_is_omitted_after_a_crash(image: FakeImage) -> None:
     lineage = image.existing_state()
     image.script("apply", prints(PROVISIONER, failure("the cause")) + "kill -KILL $$")
     ran = image.run("apply", lineage)
-    assert ("login with" in ran.log, "provisioners is omitted" in ran.log) == (False, True)
+    assert ("login with" in ran.log, "actions is omitted" in ran.log) == (False, True)
     assert "Error: the cause" in ran.log
 
 
@@ -95,7 +110,7 @@ def test_clean_run_does_not_read_the_state() -> None:
 
 def test_long_output_of_a_provisioner_keeps_its_end(monkeypatch: pytest.MonkeyPatch) -> None:
     lines = [json.dumps(PROVISIONER | {"@message": str(number)}) for number in range(5)]
-    monkeypatch.setattr(held_output, "MAX_PROVISIONER_BYTES", 2 * len(lines[0]))
+    monkeypatch.setattr(held_output, "MAX_OUTPUT_BYTES", 2 * len(lines[0]))
     logged: list[str] = []
     held = HeldOutput(logged.append, log := Log())
     for line in lines:

@@ -8,6 +8,7 @@ from captf_controllers.runner.plan.apply_guard import ApplyGuard, Review
 from captf_controllers.runner.plan.ended_vms import Keep, describe
 from captf_controllers.runner.plan.resource_types import provisioned_blocks
 from captf_controllers.runner.plan.summary import Plan
+from captf_controllers.runner.plan.triggers import read_triggers
 from captf_controllers.runner.terraform.workspace import configuration_texts
 from captf_controllers.text import join_limited
 
@@ -18,12 +19,13 @@ def review_plan(run: Run, plan: Plan) -> Review:
     if keep is Keep.NOTHING or not any(change.exists and change.effective for change in plan.resources):
         return Review(plan, (), ())
     variables = json_object((run.root / VARIABLES_FILE).read_bytes())
-    texts = configuration_texts(run.settings.module, run.runtime.workspace)
+    texts = list(configuration_texts(run.settings.module, run.runtime.workspace))
     guard = ApplyGuard(
         keep,
         members=mapping_at(variables, "captf_members"),
         bootstrap_data=text_at(variables, "bootstrap_data"),
         destroyers=set(provisioned_blocks(texts, at_destroy=True)),
+        triggers=read_triggers(texts),
     )
     return guard.review(plan)
 

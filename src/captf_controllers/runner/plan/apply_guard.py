@@ -25,6 +25,7 @@ from captf_controllers.runner.plan.members import (
 from captf_controllers.runner.plan.provider_table import holds_nothing, is_group, is_storage
 from captf_controllers.runner.plan.resource_types import is_state_only, without_keys
 from captf_controllers.runner.plan.summary import Change, Plan, normalise_marker
+from captf_controllers.runner.plan.triggers import TriggerGraph, Triggers
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,11 +36,13 @@ class Review:
         plan: the plan to apply, in which the omitted changes have no effect.
         omitted: the changes that the apply leaves out.
         ended: the changes that need an approval, because they end a resource that may be in use.
+        triggers: the unchanged instances that a plan without the omitted changes must contain. See `plan.triggers`.
     """
 
     plan: Plan
     omitted: Sequence[Change]
     ended: Sequence[Change]
+    triggers: Sequence[str] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,12 +53,14 @@ class ApplyGuard:
         members: the keys of the input `captf_members`.
         bootstrap_data: the input of that name, in base64.
         destroyers: the blocks with a provisioner that runs when they are destroyed.
+        triggers: the items of each `replace_triggered_by` in the module.
     """
 
     keep: Keep
     members: Collection[str] = ()
     bootstrap_data: str = field(default="", repr=False)
     destroyers: Collection[str] = ()
+    triggers: Triggers = field(default_factory=dict)
 
     def review(self, plan: Plan) -> Review:
         ended = ended_vms(plan, self.keep, self.members, self.destroyers)
@@ -69,12 +74,17 @@ class ApplyGuard:
             return Review(plan, (), ended)
         guarded = _keys(ended)
         omitted = [change for member in members for change in self._changes_to_omit(member, guarded)]
+        graph = TriggerGraph(plan, self.triggers)
         if self.keep is Keep.UNEDITED_MEMBERS:
-            omitted += self._shared_replacements(plan, ended)
+            # No plan can create a new member without its triggers.
+            needed = graph.named_by_creations()
+            omitted += (one for one in self._shared_replacements(plan, ended) if one.name not in needed)
+        omitted += graph.unplannable({change.name for change in omitted})
         names = {change.name for change in omitted}
         resources = (replace(one, actions=("no-op",)) if one.name in names else one for one in plan.resources)
         remaining = [change for change in ended if change.name not in names]
-        return Review(replace(plan, resources=tuple(resources)), omitted, remaining)
+        triggers = graph.unchanged_triggers(names)
+        return Review(replace(plan, resources=tuple(resources)), omitted, remaining, triggers)
 
     def _changes_to_omit(self, member: Member, guarded: Collection[tuple[str, str]]) -> list[Change]:
         changes = [one for one in member.changes if not (one.noop or one.tainted or one.deposed)]

@@ -44,7 +44,7 @@ class Member:
 def members_of(plan: Plan, names: Collection[str] | None) -> list[Member]:
     """Return the members that the pool keeps. `names` are the keys of `captf_members`, or None without Machines."""
     ids = provider_ids(plan, "provider_id_list")
-    changes = [change for change in plan.resources if change.actions != ("read",)]
+    changes = [change for change in plan.resources if change.is_managed]
     groups = _by_key(changes, ids) if names is None else _by_name(changes, names)
     return [Member(group, _instances(group, ids)) for group in groups.values()]
 
