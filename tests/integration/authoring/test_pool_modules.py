@@ -74,6 +74,17 @@ def test_wrapped_module_is_called_for_each_member_unless_it_gets_the_size(
     assert ("only a placeholder until each instance" in captf_module("check new").stdout) == has_members
 
 
+def test_wrapped_pool_is_formatted_and_builds(runtime: Runtime) -> None:
+    text = 'variable "kubernetes_version" { default = "1.33" }\nvariable "seed" {}\noutput "id" { value = 1 }'
+    write_files("vm", {"main.tf": text})
+    connection = "--connect seed=local.cloud_init_metadata[each.key]"
+    assert captf_module(f"init --role machinepool --wrap vm new {connection}").exit_code == 0
+    assert 'regex("[0-9]+[.][0-9]+", each.value.kubernetes_version)' in Path("new/main.tf").read_text()
+    runtime.run(Path("new"), Path("data"), "fmt", "-check")
+    result = build("--strict --ignore unused-input", "new")
+    assert result.exit_code == 0, result.stderr
+
+
 def test_build_rejects_a_scale_set_in_a_remote_module() -> None:
     text = 'resource "azurerm_linux_virtual_machine_scale_set" "nodes" {}'
     source = git_source(write_files("remote", {"main.tf": text}))

@@ -153,3 +153,15 @@ def test_schema_rejects_exactly_the_values_that_the_runtime_rejects(runtime: Run
     reported = set(re.findall(r"v\d+_\d+", str(variable_problems(schema, parse(given)))))
     assert rejected
     assert [cases[name] for name in reported ^ rejected] == []
+
+
+@pytest.mark.parametrize("number", ["NaN", "-Infinity", "1e999"])
+def test_number_that_no_variable_can_hold_is_rejected(runtime: Runtime, number: str) -> None:
+    Path("values.json").write_text(f'{{"size": [{number}]}}')
+    with pytest.raises(AuthoringError, match="size contains NaN or infinity"):
+        read_values(Path("values.json"), runtime)
+
+
+def test_extension_in_upper_case_selects_the_format(runtime: Runtime) -> None:
+    Path("PROD.TFVARS").write_text("size = 3\n")
+    assert read_values(Path("PROD.TFVARS"), runtime) == {"size": 3}
