@@ -663,7 +663,7 @@ def scale_set(*lines: str, kind: str = "linux") -> str:
     return block(f"resource azurerm_{kind}_virtual_machine_scale_set nodes", *lines)
 
 
-ROLL = "features { virtual_machine_scale_set { roll_instances_when_required = false } }"
+ROLL = "roll_instances_when_required = false in the block features.virtual_machine_scale_set"
 
 
 @pytest.mark.parametrize(

@@ -52,10 +52,9 @@ def _rolled_by_provider(
         for value in configuration.find(*path)
     ]
     if values[-1:] != ["false"]:
-        setting = f"{' { '.join([*nesting, switch])} = false{' }' * len(nesting)}"
         message = (
             f"The provider reimages all members of {address} without a drain when it updates the group. {_CAUSE} "
-            f"Add these nested blocks to the provider {provider}: {setting}"
+            f"Set {switch} = false in the block {'.'.join(nesting)} of the provider {provider}."
         )
         yield Finding(block.place, Rule.ROLLING_GROUP, message)
 
