@@ -41,3 +41,12 @@ def include_files(page: str, root: Path) -> str:
     The content is stored in the page, so that it is also shown where the Markdown is read without the site.
     """
     return _INCLUDE.sub(lambda found: f"{found[1]}{(root / found[2]).read_text(encoding='utf-8')}```", page)
+
+
+def sentence(clause: str) -> str:
+    """Turn a lowercase clause into a sentence. A field path or key at its start keeps its spelling."""
+    if not clause:
+        return ""
+    first = clause.split()[0].removesuffix(",")
+    is_word = first.isalpha() and first.islower()
+    return f"{clause[0].upper() if is_word else clause[0]}{clause[1:]}."

@@ -1,4 +1,4 @@
-"""Tests of the limits in docs/limits.md. Input at a limit works, and input past it is rejected with little memory."""
+"""Tests of docs/reference/limits.md. Input at a limit works, and larger input fails with little memory."""
 
 from __future__ import annotations
 

@@ -20,7 +20,7 @@ tests:
       exp_annotations:
         summary: Terraform Jobs keep failing
         description: apply Jobs of TerraformCluster objects failed 3 times in 30 minutes.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfjobfailing
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfjobfailing
         dashboard_path: /d/captf?viewPanel=1
   - alertname: CAPTFJobFailing
     eval_time: 50m
@@ -41,7 +41,7 @@ tests:
       exp_annotations:
         summary: A destroy keeps failing
         description: Destroy Jobs of TerraformMachine objects have been failing for 30 minutes. The infrastructure still exists and may incur costs. Run captf why on the deleting objects.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfdestroystuck
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfdestroystuck
         dashboard_path: /d/captf?viewPanel=2
 - name: a destroy that hangs until its deadline of an hour, again and again
   interval: 1m
@@ -60,7 +60,7 @@ tests:
       exp_annotations:
         summary: A destroy keeps failing
         description: Destroy Jobs of TerraformCluster objects have been failing for 30 minutes. The infrastructure still exists and may incur costs. Run captf why on the deleting objects.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfdestroystuck
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfdestroystuck
         dashboard_path: /d/captf?viewPanel=2
 - name: a destroy that failed once and is not tried any more
   interval: 1m
@@ -89,7 +89,7 @@ tests:
       exp_annotations:
         summary: The infrastructure of a cluster has drifted from its configuration
         description: TerraformCluster team-a/demo has had drift for an hour.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfclusterdrift
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfclusterdrift
         dashboard_path: /d/captf?viewPanel=3
 - name: a state is lost, a lock is broken
   interval: 1m
@@ -108,7 +108,7 @@ tests:
       exp_annotations:
         summary: A Terraform state cannot be read
         description: The state of a TerraformMachine became unreadable (lost). No apply or destroy runs for the object until the state is readable again.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfstateunreadable
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfstateunreadable
         dashboard_path: /d/captf?viewPanel=4
   - alertname: CAPTFStateUnreadable
     eval_time: 25m
@@ -119,7 +119,7 @@ tests:
       exp_annotations:
         summary: A stale state lock was force-unlocked
         description: A Job of a TerraformMachine removed a state lock that an interrupted run had left behind.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfforceunlocks
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfforceunlocks
         dashboard_path: /d/captf?viewPanel=5
   - alertname: CAPTFForceUnlocks
     eval_time: 80m
@@ -148,13 +148,13 @@ tests:
       exp_annotations:
         summary: A controller keeps failing
         description: The controller terraformmachine fails 0.20 reconciles per second.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfreconcileerrors
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfreconcileerrors
         dashboard_path: /d/captf?viewPanel=6
     - exp_labels: {severity: warning, controller: reference-copy}
       exp_annotations:
         summary: A controller keeps failing
         description: The controller reference-copy fails 0.02 reconciles per second.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfreconcileerrors
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfreconcileerrors
         dashboard_path: /d/captf?viewPanel=6
 - name: Jobs take an hour, and wait eight minutes for their pods
   interval: 1m
@@ -185,7 +185,7 @@ tests:
       exp_annotations:
         summary: Terraform Jobs are slow
         description: One in ten apply Jobs of TerraformCluster objects takes 57m 26s or longer.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfjobslow
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfjobslow
         dashboard_path: /d/captf?viewPanel=7
   - alertname: CAPTFJobQueueSlow
     eval_time: 5m
@@ -196,7 +196,7 @@ tests:
       exp_annotations:
         summary: Pods of Terraform Jobs are slow to start
         description: One in ten apply Jobs of TerraformCluster objects waits 9m 30s or longer for its pod to start.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfjobqueueslow
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfjobqueueslow
         dashboard_path: /d/captf?viewPanel=8
 - name: a state and inputs that grow
   interval: 1m
@@ -215,7 +215,7 @@ tests:
       exp_annotations:
         summary: A Terraform state is close to the size limit of a Secret
         description: The compressed state of TerraformCluster team-a/demo has 921.6kiB.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfstatenearsecretlimit
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfstatenearsecretlimit
         dashboard_path: /d/captf?viewPanel=9
   - alertname: CAPTFInputsNearLimit
     eval_time: 20m
@@ -226,7 +226,7 @@ tests:
       exp_annotations:
         summary: The inputs of a module are close to their size limit
         description: The rendered inputs of TerraformCluster team-a/demo have 950k bytes. No Job can start if they exceed 1000000 bytes.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfinputsnearlimit
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfinputsnearlimit
         dashboard_path: /d/captf?viewPanel=10
 - name: drift checks stop succeeding; a destroy has no schedule
   interval: 1m
@@ -245,7 +245,7 @@ tests:
       exp_annotations:
         summary: A scheduled drift check or refresh has not succeeded for hours
         description: The last successful drift of TerraformCluster team-a/demo was 6h 40m 0s ago.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfnorecentsuccess
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfnorecentsuccess
         dashboard_path: /d/captf?viewPanel=11
 - name: the manager runs, loses its Lease, regains it, and stops
   interval: 1m
@@ -266,7 +266,7 @@ tests:
       exp_annotations:
         summary: No CAPTF manager is reconciling
         description: No manager is running or holds the leader Lease. No machine is created, replaced or destroyed.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfmanagerdown
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfmanagerdown
         dashboard_path: /d/captf?viewPanel=12
   - alertname: CAPTFManagerDown
     eval_time: 55m
@@ -277,7 +277,7 @@ tests:
       exp_annotations:
         summary: No CAPTF manager is reconciling
         description: No manager is running or holds the leader Lease. No machine is created, replaced or destroyed.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfmanagerdown
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfmanagerdown
         dashboard_path: /d/captf?viewPanel=12
 - name: a held deletion, during which the leader changes
   interval: 1m
@@ -296,7 +296,7 @@ tests:
       exp_annotations:
         summary: A deletion waits without a Job
         description: TerraformMachine team-a/m1 has been terminating for an hour without a Job. Its infrastructure may incur costs. Run captf why on it.
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfdeletionwaiting
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfdeletionwaiting
         dashboard_path: /d/captf?viewPanel=13
 - name: a plan waits for approval for two hours
   interval: 1m
@@ -311,7 +311,7 @@ tests:
       exp_annotations:
         summary: An object needs a person
         description: 'TerraformCluster team-a/prod needs you to act (PlanAwaitingApproval). Run: captf why terraformcluster prod -n team-a'
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14
   - alertname: CAPTFNeedsAttention
     eval_time: 120m
@@ -320,7 +320,7 @@ tests:
       exp_annotations:
         summary: An object needs a person
         description: 'TerraformCluster team-a/prod needs you to act (PlanAwaitingApproval). Run: captf why terraformcluster prod -n team-a'
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14
   - alertname: CAPTFNeedsAttention
     eval_time: 126m
@@ -337,7 +337,7 @@ tests:
       exp_annotations:
         summary: An object needs a person
         description: 'TerraformMachine team-a/m1 needs you to act (JobPodStranded). The pod of its Job is on Node worker-1. Once that Node is certainly powered off, declare it out of service (kubectl taint node worker-1 node.kubernetes.io/out-of-service=nodeshutdown:NoExecute). Remove that taint when the Node returns. Run: captf why terraformmachine m1 -n team-a'
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14
 - name: a state is lost for two hours
   interval: 1m
@@ -352,7 +352,7 @@ tests:
       exp_annotations:
         summary: An object needs a person
         description: 'TerraformMachine team-a/m1 needs you to act (StateLost). Run: captf why terraformmachine m1 -n team-a'
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14
   - alertname: CAPTFNeedsAttention
     eval_time: 120m
@@ -361,7 +361,7 @@ tests:
       exp_annotations:
         summary: An object needs a person
         description: 'TerraformMachine team-a/m1 needs you to act (StateLost). Run: captf why terraformmachine m1 -n team-a'
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14
   - alertname: CAPTFNeedsAttention
     eval_time: 126m
@@ -378,7 +378,7 @@ tests:
       exp_annotations:
         summary: An object needs a person
         description: 'TerraformMachine team-a/m1 needs you to act (InstanceTerminated). Run: captf why terraformmachine m1 -n team-a'
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14
   - alertname: CAPTFNeedsAttention
     eval_time: 120m
@@ -387,7 +387,7 @@ tests:
       exp_annotations:
         summary: An object needs a person
         description: 'TerraformMachine team-a/m1 needs you to act (InstanceTerminated). Run: captf why terraformmachine m1 -n team-a'
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14
   - alertname: CAPTFNeedsAttention
     eval_time: 126m
@@ -404,7 +404,7 @@ tests:
       exp_annotations:
         summary: An object needs a person
         description: 'TerraformMachine team-a/m1 needs you to act (LeftBehind). Run: captf why terraformmachine m1 -n team-a'
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14
   - alertname: CAPTFNeedsAttention
     eval_time: 120m
@@ -413,7 +413,7 @@ tests:
       exp_annotations:
         summary: An object needs a person
         description: 'TerraformMachine team-a/m1 needs you to act (LeftBehind). Run: captf why terraformmachine m1 -n team-a'
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14
   - alertname: CAPTFNeedsAttention
     eval_time: 126m
@@ -436,7 +436,7 @@ tests:
       exp_annotations:
         summary: An object needs a person
         description: 'TerraformMachine team-a/m1 needs you to act (StateLost). Run: captf why terraformmachine m1 -n team-a'
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14
   - alertname: CAPTFNeedsAttention
     eval_time: 32m
@@ -445,7 +445,7 @@ tests:
       exp_annotations:
         summary: An object needs a person
         description: 'TerraformMachine team-a/m1 needs you to act (StateLost). Run: captf why terraformmachine m1 -n team-a'
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14
   - alertname: CAPTFNeedsAttention
     eval_time: 36m
@@ -454,5 +454,5 @@ tests:
       exp_annotations:
         summary: An object needs a person
         description: 'TerraformMachine team-a/m1 needs you to act (StateLost). Run: captf why terraformmachine m1 -n team-a'
-        runbook_url: https://captf.invalid/docs/monitoring.md#captfneedsattention
+        runbook_url: https://captf.invalid/docs/reference/alerts.md#captfneedsattention
         dashboard_path: /d/captf?viewPanel=14

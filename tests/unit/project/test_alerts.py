@@ -166,7 +166,7 @@ def test_overlay_replaces_the_runbook_host(tmp_path: Path) -> None:
     objects = documented_overlay(tmp_path, "runbook-host")
     rules = of_kind(objects, "PrometheusRule")["spec"]["groups"][0]["rules"]
     assert [rule["annotations"]["runbook_url"] for rule in rules] == [
-        f"https://wiki.example.com/platform/captf/docs/monitoring.md#{rule['alert'].lower()}"
+        f"https://wiki.example.com/platform/captf/docs/reference/alerts.md#{rule['alert'].lower()}"
         for rule in rules
     ]
     assert "runbooks" not in [obj["metadata"]["name"] for obj in objects], "the ConfigMap is not deployed"
