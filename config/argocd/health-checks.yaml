@@ -1,4 +1,4 @@
-# Argo CD's health checks for CAPTF and Cluster API, as a merge patch of the ConfigMap argocd-cm. See docs/gitops.md.
+# Argo CD's health checks for CAPTF and Cluster API, as a merge patch of the ConfigMap argocd-cm. See docs/monitoring.md.
 data:
   resource.customizations.health.infrastructure.cluster.x-k8s.io_TerraformCluster: &captf |
     local status = obj.status or {}

@@ -1,4 +1,4 @@
-"""Manages a cluster of the default flavor with Flux's own libraries, as docs/gitops.md describes."""
+"""Manages a cluster of the default flavor with Flux's own libraries, as docs/monitoring.md describes."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def cluster(management: Cluster, workload: Workload, images: Images, namespace: 
 
 @pytest.fixture
 def flux(cluster: Demo, tmp_path: Path) -> Flux:
-    documented = examples_of(REPOSITORY / "docs/gitops.md")["flux-health-checks"]
+    documented = examples_of(REPOSITORY / "docs/monitoring.md")["flux-health-checks"]
     (tmp_path / "kustomization.yaml").write_text(documented)
     flux = Flux(cluster.management, tmp_path / "kustomization.yaml", cluster.generate(""))
     with_external_etcd(flux.of("KubeadmControlPlane")["spec"])

@@ -17,7 +17,7 @@ from captf_controllers.api import names
 from captf_runtime.client import Invalid
 from captf_runtime.objects import LEASE, SECRET, Kind, Object, labels_of, name_of
 
-SNIPPET = examples_of(REPOSITORY / "docs/gitops.md")["flux-health-checks"]
+SNIPPET = examples_of(REPOSITORY / "docs/monitoring.md")["flux-health-checks"]
 CURRENT = {check["kind"]: check["current"] for check in yaml.safe_load(SNIPPET)["spec"]["healthCheckExprs"]}
 PROBE = Kind("test.captf.io", "v1", "HealthProbe", "healthprobes", namespaced=False)
 
