@@ -21,7 +21,7 @@ from captf_runtime.testing.programs import require
 
 PAGES = [
     (REPOSITORY / "docs" / f"{name}.md").read_text()
-    for name in ("first-controller", "resources", "existing-operator")
+    for name in ("first-controller", "operator", "existing-operator")
 ]
 TESTS = Path(__file__).with_name("guide_tests.md").read_text()
 FILES = dict(re.findall(r"```(?:python|yaml)\n# (\S+)\n(.*?)```", "".join([*PAGES, TESTS]), re.DOTALL))
