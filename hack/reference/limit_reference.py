@@ -175,6 +175,7 @@ _JOBS: Final = (
         f"{attribute_diff.MAX_VALUE_CHARACTERS:,} characters per value",
         "The diff is shortened.",
     ),
+    ("Line of Terraform's `-json` output", size(lines.MAX_MESSAGE_BYTES), "The line is left out of the log."),
     ("Saved log of a failed run", size(lines.Tail().limit), "The beginning is dropped."),
     (
         "Debug log of `spec.jobs.logLevel`",

@@ -223,7 +223,7 @@ def protection_is_turned_off_in_the_cloud(user: User) -> None:
     (user.cloud / "database.lock").touch()
     fail_destroy(cluster)
     (user.cloud / "database.lock").unlink()
-    user.run(cluster, user.advice(cluster, "off at the cloud provider"))
+    user.run(cluster, user.advice(cluster, "off on your platform"))
     assert user.left_after(cluster) == []
 
 

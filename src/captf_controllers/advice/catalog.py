@@ -83,7 +83,10 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     # Jobs
     **{(reason, ""): Advice(*do.APPROVE) for reason in reasons.APPROVAL_WAITS},
     (reasons.DESTRUCTIVE_PLAN_BLOCKED, causes.ENDS_VMS): Advice(
-        *do.KEEP_VMS, *do.END_VMS, title="the apply would end resources that may be in use", ends=USER_ACTS
+        *do.KEEP_VMS,
+        *do.END_VMS,
+        title="the apply would delete or replace resources that may be in use",
+        ends=USER_ACTS,
     ),
     **{
         (reason, cause): Advice(*_WAITS.get(reason, ()), *_NO_DESTROY)

@@ -49,7 +49,8 @@ def ended_vms_message(evidence: Evidence, plan: PlanView, job: str) -> str:
         risk = "erases their data, drains no Node and removes no member from etcd"
     return " ".join(
         [
-            f"{subject} stopped before a plan that ends resources which may be in use; nothing was applied.",
+            f"{subject} stopped before a plan that deletes or replaces resources which may be in use; "
+            "nothing was applied.",
             f"Affected: {', '.join(plan.summary.vms or ())}.",
             *steps,
             f"An approval {risk}. To review and approve TerraformPlan {plan.name}:",

@@ -334,13 +334,13 @@ KEEP_VMS = (
 END_VMS = (
     *_READ_PLAN,
     Option(
-        "approve the plan, which ends the listed resources, erases their data and drains no Node",
+        "approve the plan, which deletes or replaces the listed resources, erases their data and drains no Node",
         _APPROVE_PLAN,
         unless="in_etcd",
     ),
     Option(
         'approve the plan, only if etcd does not list the VM: see "Remove an etcd member" in the manual. The approval '
-        "ends the VM, erases its disks, drains no Node and removes no member",
+        "deletes or replaces the VM, erases its disks, drains no Node and removes no member",
         _APPROVE_PLAN,
         when="in_etcd",
     ),
@@ -402,7 +402,7 @@ DROP_EDIT = Option(
 )
 UNPROTECT = (
     Option(
-        f"retry and destroy {_EVERYTHING}, after you have turned the protection off at the cloud provider (a "
+        f"retry and destroy {_EVERYTHING}, after you have turned the protection off on your platform (a "
         "changed variable needs an apply, and none runs during a deletion)",
         f"captf retry {_TARGET}",
     ),
@@ -684,11 +684,11 @@ DESTROY_CHANGED_STATE = Option(
     f"destroy {_EVERYTHING}, after you have checked that none is in use", "$override", when="deleting"
 )
 CONFIRM = _set(
-    "confirm that Job $job left no untracked resources, after you have checked at the cloud provider",
+    "confirm that Job $job left no untracked resources, after you have checked on your platform",
     f"{keys.CONFIRM_NO_RESOURCES}=$job",
-    "(check the cloud first)",
+    "(check your platform)",
     destroying=f"confirm that Job $job left no untracked resources and then destroy {_EVERYTHING}, after you have "
-    "checked at the cloud provider",
+    "checked on your platform",
 )
 UNLOCK = Option(
     "release the lock, once you are sure that $lock_holder is no longer running",

@@ -74,7 +74,7 @@ def of_newest_backup(client: Client, namespace: str, backups: Iterable[BackupSet
             source = f"the backup with serial {backup.serial}, taken {taken}, because the state is unreadable"
             # A later apply may have created more.
             return Inventory(source, resources, known=False)
-    return Inventory("no readable state or backup exists; check at the cloud provider", known=False)
+    return Inventory("no readable state or backup exists; check on your platform", known=False)
 
 
 def of_backup(client: Client, namespace: str, backup: BackupSet) -> Resources | None:

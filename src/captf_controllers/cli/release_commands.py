@@ -203,7 +203,7 @@ def _secrets(inspection: Inspection, verb: Verb) -> Iterator[str]:
         return
     if verb == "retain":
         yield f"Kept: {counts}, labelled {labels.RETAINED_FROM_UID}={inspection.uid}."
-        yield "Removed: the state lock, the plan key, the leases, and the object's ownership of the credential mirror."
+        yield "Removed: the state lock and the object's other Leases."
         yield (
             f"A new {inspection.kind.kind} with this name in this namespace can adopt the Secrets with "
             "spec.adoptRetainedState: true."

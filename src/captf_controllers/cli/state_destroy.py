@@ -157,7 +157,7 @@ def _newest_state(client: Client, owner: Owner) -> State:
         if backup.complete:
             with suppress(NotFound, StateUnreadable):
                 return parse_payload(assemble(backup.name, fetch_backup(client, owner.namespace, backup)))
-    raise _rejection("neither the state nor a backup is readable. Delete the resources at the provider")
+    raise _rejection("neither the state nor a backup is readable. Delete the resources on your platform")
 
 
 def _applied_inputs(client: Client, owner: Owner, state: State) -> RunInputs:
@@ -168,7 +168,7 @@ def _applied_inputs(client: Client, owner: Owner, state: State) -> RunInputs:
     if found is None or not (found.inputs.image and found.inputs.identity):
         raise _rejection(
             f"the stored inputs are missing. Adopt the state with the manifest of the {owner.kind}, or delete the "
-            "resources at the provider"
+            "resources on your platform"
         )
     return found.inputs
 

@@ -229,7 +229,7 @@ def _lines(retained: Retained, now: datetime) -> Iterator[str]:
             f'       Give it the annotation {key}: "{value}".' for key, value in AFTER_RESTORE.items()
         )
     yield f"    2. Name it in the infrastructureRef of a {OWNER_KINDS[kind].kind}."
-    yield "  To delete the state, after you have deleted these resources at the provider:"
+    yield "  To delete the state, after you have deleted these resources on your platform:"
     yield from (f"    {pasteable_command(command)}" for command in _delete_commands(retained))
 
 

@@ -471,7 +471,7 @@ def _map_machine(collector: _Collector, facts: OutputFacts) -> OutputsResult:
     result = collector.result(machine=MachineOutputs(provider_id, addresses, domain, interruptible))
     if provider_id == "" and _will_never_provision(result.health, facts):
         return _terminated(
-            "the state has no provider ID, and a machine is never applied again. Check at the provider that the "
+            "the state has no provider ID, and a machine is never applied again. Check on your platform that the "
             "instance is deleted. Then delete its Machine, which destroys the "
             "remaining resources unless spec.deletionPolicy is Retain"
         )

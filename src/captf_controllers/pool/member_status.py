@@ -160,7 +160,7 @@ def describe_unanswered(member: Object, job: str) -> str:
     confirm = kubectl("annotate", *target, f"--overwrite {keys.CONFIRM_NO_RESOURCES}={job}")
     return (
         f"The request to create member {name_of(member)} got no response, so its VM may exist untracked. Delete that "
-        f"VM at the provider, and then run {confirm} to end the hold"
+        f"VM on your platform, and then run {confirm} to end the hold"
     )
 
 

@@ -82,7 +82,9 @@ class OutcomeRecorder:
             if self.cluster and (entry := newly_accepted(self.ledger, request, report, job.name)):
                 accept_access(self.client, self.cluster, entry)
         except PERMANENT_ERRORS as error:
-            self.logger.warning("failed to record the witnessed values", job=job.name, err=error)
+            self.logger.warning(
+                "failed to record the values with which the Job found its resources", job=job.name, err=error
+            )
 
     def _record_successful_apply(self, apply: FinishedJob, spec_image: str) -> None:
         """Record the success of an apply Job that just finished, even if its inputs cannot be stored."""

@@ -153,7 +153,7 @@ def repair_owners(
         with _log_api_error(), suppress(NotFound):
             repairs["backup"] = needing_repair(backup_chunks(client, owner))
             key = client.get(SECRET, names.plan_key_secret(owner.kind, owner.name), owner.namespace)
-            repairs["plan key"] = needing_repair([key], protect=False)
+            repairs["plan"] = needing_repair([key], protect=False)
     if skip_states:
         del repairs["state"]
     owned: Counter[str] = Counter()

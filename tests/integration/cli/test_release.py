@@ -144,7 +144,7 @@ def test_abandon_reports_that_a_destroy_runs_first(captf: CommandLine, case: Cas
         (
             "abandon",
             Scenario(given.held_deletion, inject.lost_backups),
-            "check at the cloud provider):\n  (unknown)\n",
+            "check on your platform):\n  (unknown)\n",
         ),
         (
             "abandon",

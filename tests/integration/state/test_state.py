@@ -257,7 +257,7 @@ def test_owner_references_are_repaired(client: Client, owner: Owner) -> None:
     backup = names.state_backup(owner.suffix, 1)
     client.patch(SECRET, backup, {"metadata": {"ownerReferences": [earlier]}}, owner.namespace)
     repaired = repair_owners(client, owner, states=states, inputs=[durable, applied])
-    assert repaired == "2 state Secrets, 1 backup Secret, 1 inputs Secret, 1 plan key Secret"
+    assert repaired == "2 state Secrets, 1 backup Secret, 1 inputs Secret, 1 plan Secret"
     for item in (*states, durable, applied, key):
         assert not misowned(secret_named(client, owner, name_of(item)), owner)
     assert not misowned(secret_named(client, owner, backup), owner)

@@ -61,7 +61,7 @@ def result_text(preview: Preview, result: Result, *, wide: bool) -> str:
     sections = [
         _groups("Destroyed", result.destroyed, member, wide=wide),
         _groups("Retained, and listed by captf state retained", result.retained, member, wide=wide),
-        _groups("May remain at the provider", result.may_remain, member, wide=wide),
+        _groups("May remain on your platform", result.may_remain, member, wide=wide),
         _created(preview.workload, "May remain, because Kubernetes created them", wide=wide),
         [f"{preview.kind} {preview.namespace}/{preview.name} is deleted: {totals}."],
     ]

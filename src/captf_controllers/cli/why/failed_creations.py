@@ -1,4 +1,4 @@
-"""The note of ``captf why`` about resources that a failed creation may have left at the provider."""
+"""The note of ``captf why`` about resources that a failed creation may have left on your platform."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def _advice(inspection: Inspection, failed: Sequence[str]) -> str:
         return "Delete nothing yet: without a complete and readable state, it is unknown which resources are in use."
     dismiss = inspection.owner.command("annotate", f"{FAILED_CREATIONS}-")
     return (
-        f"{keep} At the provider, delete only the leftovers of the failed attempts, including anything that their "
+        f"{keep} On your platform, delete only the leftovers of the failed attempts, including anything that their "
         f"provisioners created. An older resource with the same name or ID may belong to another machine. "
         f"Then run: {dismiss}"
     )
