@@ -8,4 +8,4 @@ resources:
 images:
 - name: controller
   newName: docker.io/library/captf-manager
-  newTag: v0.12.0
+  newTag: v0.13.0
