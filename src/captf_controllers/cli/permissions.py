@@ -23,7 +23,8 @@ _READ_NAMESPACE: Final = "with --namespace, get on the namespace, and list on ea
 
 _NEEDS: Final = {
     "top": (
-        f"list and watch on {_KINDS}. To show Nodes that are down, also on Machines. To count retained "
+        f"list and watch on {_KINDS}. To show Nodes that are down, also on Machines, and to "
+        "show the deletion of a cluster, on Clusters. To count retained "
         f"states, get and list on Secrets. {_STOPPED_MANAGER}"
     ),
     "why": f"{_WHY} {_STOPPED_MANAGER}",
@@ -39,6 +40,7 @@ _NEEDS: Final = {
     "plan list": _READ_PLANS,
     "plan show": f"{_READ_PLANS} {_SHORTENED_PLAN}",
     "plan approve": f"get, list and patch on TerraformPlans. {_SHORTENED_PLAN}",
+    "delete": "the same as captf why, delete on the object, and list on Events.",
     "abandon": _CHANGE_OBJECT,
     "retain": _CHANGE_OBJECT,
     "rescue": (

@@ -11,6 +11,7 @@ import os
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
 from click.testing import CliRunner
 from tests.support import situations
 from tests.support.command_line import CommandLine
@@ -22,6 +23,7 @@ from captf_controllers.cli.captf import main
 
 GOLDEN = Path(__file__).with_name("json_fields.txt")
 COMMANDS = (
+    "delete machine m1 --dry-run",
     "plan list",
     "plan show tfc/c1",
     "state backups tfm/m1",
@@ -64,7 +66,12 @@ def prepare(harness: Harness) -> None:
     pool.reconcile()
 
 
-def test_json_output_keeps_its_fields(captf: CommandLine, harness: Harness, tmp_path: Path) -> None:
+def test_json_output_keeps_its_fields(
+    captf: CommandLine, harness: Harness, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(
+        "captf_controllers.cli.delete.command._denial", lambda *_: ""
+    )  # The fake has no dry runs.
     prepare(harness)
     documents = {command: captf.run(*command.split(), "-o", "json").json for command in COMMANDS}
     (module := tmp_path / "module").mkdir()
