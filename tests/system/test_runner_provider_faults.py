@@ -108,6 +108,7 @@ def test_pool_names_only_the_member_whose_creation_got_no_response(
     annotations = {APPLY_PROGRESS: encode_progress(Progress("apply"))}
     api_server.objects.create(SECRET, NAMESPACE, {"metadata": {"name": "record", "annotations": annotations}})
     ran = image.run("apply", "--job-name=apply", "--attempt-record=record")
+    image.stop_sidecar()
     record = annotations_of(api_server.objects.get(SECRET, NAMESPACE, "record") or {})
     progress = parse_progress(record[APPLY_PROGRESS], "apply")
     assert progress is not None
