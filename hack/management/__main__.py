@@ -1,6 +1,6 @@
 """`make management` and its two related targets: the management cluster of docs/tutorial-module.md.
 
-It runs on kind, unless it has moved into a workload cluster as docs/self-managed.md describes.
+It runs on kind, unless it has moved into a workload cluster as docs/move.md describes.
 """
 
 from __future__ import annotations

@@ -206,7 +206,7 @@ def _nodes_with_images(pods: Iterable[Object], mirror: Mirror) -> set[str]:
                     f"{waiting.get('message') or waiting['reason']}\n"
                     f'Set the Cluster\'s variable registryMirrors to {{{LOCAL_REGISTRY}: "{mirror.url}"}}, wait until '
                     "all machines are replaced, and repeat the command. containerd cannot use GHCR or Artifact "
-                    "Registry as this mirror. See docs/self-managed.md."
+                    'Registry as this mirror. See "Let a cluster manage itself" in docs/move.md.'
                 )
         if containers and all(container.get("imageID") for container in containers):
             finished.add(node)

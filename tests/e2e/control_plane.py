@@ -14,12 +14,15 @@ from tests.support.runbooks import runbooks_of
 
 from captf_runtime.objects import Object
 
-RECOVERY_PAGE = "docs/control-plane-recovery.md"
-RUNBOOKS = runbooks_of(REPOSITORY / RECOVERY_PAGE) | runbooks_of(REPOSITORY / "docs/recipes.md")
+RUNBOOKS = {
+    name: commands
+    for page in ("backup.md", "restore.md", "recipes.md")
+    for name, commands in runbooks_of(REPOSITORY / "docs" / page).items()
+}
 CONTROL_PLANE_RECIPES = [
     example("recipes.md", name) for name in ("dns-name", "oidc", "audit-log", "encryption", "prometheus")
 ]
-SNAPSHOT_RECIPE = example("control-plane-recovery.md", "etcd-snapshots")
+SNAPSHOT_RECIPE = example("backup.md", "etcd-snapshots")
 #: What users of 0.7.0 pasted into their Clusters instead. The runbooks must keep working with it.
 PASTED_SNAPSHOT_RECIPE: list[Object] = yaml.safe_load(
     Path(__file__).with_name("pasted_snapshots.yaml").read_text()

@@ -1,4 +1,4 @@
-"""An HTTP server that stores uploaded files in memory, for the snapshots of docs/control-plane-recovery.md."""
+"""An HTTP server that stores uploaded files in memory, for the snapshots of docs/backup.md."""
 
 from __future__ import annotations
 

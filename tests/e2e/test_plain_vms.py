@@ -207,7 +207,7 @@ def test_edit_of_the_flag_the_size_and_the_ssh_key_replaces_the_vms(
 def test_edit_customizes_the_nodes_of_one_group(vms: RealCluster, reader: Reader, report: Report) -> None:
     control_plane = vms.nodes(CONTROL_PLANE)
     (old_worker,) = vms.nodes(WORKERS)
-    values = {each["name"]: each["value"] for each in example("vms-class.md", "node-customization")}
+    values = {each["name"]: each["value"] for each in example("vms.md", "node-customization")}
     (file,) = values["files"]
     (taint,) = values["nodeRegistration"]["taints"]
     ca = trustme.CA().cert_pem.bytes().decode()
@@ -436,7 +436,8 @@ def lose_and_restore_control_plane(
     docker("rm", "--force", "--volumes", lost)
     (reader.folder / snapshot).write_bytes(snapshots.files[snapshot])
     reader.run(f"kubectl wait cluster {NAME} --for condition=RemoteConnectionProbe=False --timeout 5m")
-    report(reader.run(f'"$CHECKOUT"/{RUNBOOKS["restore"].rstrip()} --yes', cluster=NAME, snapshot=snapshot))
+    restore = RUNBOOKS["restore-snapshot"].rstrip()
+    report(reader.run(f'"$CHECKOUT"/{restore} --yes', cluster=NAME, snapshot=snapshot))
 
     until_complete(vms, 2)
     noted = vms.management.list("ipaddressclaim", NAMESPACE, "captf.io/not-found")

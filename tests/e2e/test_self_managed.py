@@ -1,4 +1,4 @@
-"""Follows docs/self-managed.md: the tutorial's cluster moves into itself, replaces its own machines, and moves out.
+"""Follows docs/move.md: the tutorial's cluster moves into itself, replaces its own machines, and moves out.
 
 The scenarios run in order. The last one creates the cluster again, and destroys it from a backup.
 """
@@ -34,7 +34,7 @@ pytestmark = [
     pytest.mark.timeout(3600),
 ]
 
-RUNBOOKS = runbooks_of(REPOSITORY / "docs/self-managed.md")
+RUNBOOKS = runbooks_of(REPOSITORY / "docs/move.md")
 PAGE_REGISTRY = "registry.example.com"
 #: The example VM has its own configuration of containerd, which may not read the files of `registryMirrors`.
 READ_MIRRORS = """
@@ -77,7 +77,7 @@ class Page:
 
     def set_mirror(self) -> None:
         """Add the page's variable to the tutorial's file. CI's images of Cluster API use the same mirror."""
-        (variable,) = example("self-managed.md", "mirror")
+        (variable,) = example("move.md", "mirror")
         host, _, path = self._registry.partition("/")
         scheme = "http" if os.environ.get("PLAIN_HTTP_REGISTRY") else "https"
         url = f"{scheme}://{host}/v2/{path}" if path else f"{scheme}://{host}"

@@ -79,9 +79,11 @@ def merged(first: Any, second: Any) -> Any:
     }
 
 
-_RUNBOOKS = runbooks_of(REPOSITORY / "docs/tutorial-module.md") | runbooks_of(
-    REPOSITORY / "docs/own-module.md"
-)
+_RUNBOOKS = {
+    **runbooks_of(REPOSITORY / "docs/tutorial-module.md"),
+    **runbooks_of(REPOSITORY / "docs/own-module.md"),
+    "management-backup": runbooks_of(REPOSITORY / "docs/backup.md")["management-backup"],
+}
 COMMANDS = Commands(**{name.replace("-", "_"): commands for name, commands in _RUNBOOKS.items()})
 #: Writes the tutorial's file with the network plugin in cni.yaml, in place of Flannel.
 WRITE_OFFLINE = re.sub(r"curl -\w+ https://\S+", "cat cni.yaml", COMMANDS.write)

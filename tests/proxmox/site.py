@@ -29,7 +29,7 @@ from captf_runtime.testing.programs import require
 from captf_runtime.testing.real_control_plane import RealControlPlane
 from captf_runtime.testing.waiting import eventually
 
-RUNBOOKS = runbooks_of(REPOSITORY / "docs/control-planes.md")
+RUNBOOKS = runbooks_of(REPOSITORY / "docs/vms.md")
 SETTINGS = dict(re.findall(r"(\w+)=(\S+)", RUNBOOKS["settings"]))
 ENDPOINT = SETTINGS["CONTROL_PLANE_ENDPOINT_IP"]
 POOL = """
@@ -78,7 +78,7 @@ class Site:
             self.management.install(self.providers / f"{distribution}-{role}")
 
     def create(self, example: str, variables: str) -> None:
-        """Run the commands of docs/control-planes.md with the simulator's hosts and image."""
+        """Run the commands of docs/vms.md with the simulator's hosts and image."""
         variables += f" CLUSTER_VARIABLES='{json.dumps({'hosts': self.proxmox.hosts})}'"
         variables += f" MACHINE_VARIABLES='{json.dumps({'image': IMAGE})}'"
         generate = RUNBOOKS["generate"].replace("k3s.yaml", f"{example}.yaml")

@@ -1,4 +1,4 @@
-"""The examples of docs/control-planes.md, and the ClusterClass, with their providers' real controllers."""
+"""The examples of docs/vms.md, and the ClusterClass, with their providers' real controllers."""
 
 from __future__ import annotations
 

@@ -136,8 +136,8 @@ def unreachable(cause: str) -> Difference:
     steps = [
         Step("Start the workload cluster, or run this command on a host that reaches its API server."),
         Step(
-            "If its control plane is lost, resume the Cluster yourself, and follow docs/control-plane-recovery.md "
-            "in CAPTF's repository."
+            'If its control plane is lost, resume the Cluster yourself, and follow "Restore a control plane" in '
+            "the manual."
         ),
         Step(
             "If the Cluster was still being created, its later resources are in no state. Restore a newer backup, or "
@@ -193,7 +193,7 @@ def undecided_deletion(saved: Object, states: SavedStates) -> Difference:
 def _replaced_control_plane(unknown: Sequence[Object], candidates: Sequence[SavedState]) -> Difference:
     warning = (
         "Do not delete their VMs: the control plane Nodes have the only copy of etcd. Restore a newer backup, or "
-        'follow "The whole control plane is newer than the backup" in the manual\'s page on disaster recovery.'
+        'follow "The whole control plane is newer than the backup" in the manual.'
     )
     steps = [Step(warning)]
     if candidates:

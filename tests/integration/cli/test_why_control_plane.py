@@ -27,7 +27,7 @@ SILENT = condition("NodeReady", "Unknown", "NodeReadyUnknown")
 UNREACHABLE = condition("NodeReady", "Unknown", "ConnectionDown")
 FAILED_CHECK = condition("HealthCheckSucceeded", "False", "UnhealthyNode")
 LOST = "the control plane is down"
-RUNBOOK = "docs/control-plane-recovery.md"
+RUNBOOK = "docs/restore.md"
 
 
 def add_control_plane(harness: Harness, *nodes: dict[str, str]) -> None:
@@ -45,7 +45,8 @@ def test_lost_control_plane_leads_to_its_runbook_and_promises_no_replacement(
     harness.settle(KIND, "m1")
     add_joined(harness, "worker", control_plane=False)
     set_owner_status(harness, KIND, "worker", NODE | {"conditions": [UNREACHABLE]})
-    heading = (REPOSITORY / RUNBOOK).read_text().splitlines()[0].removeprefix("# ")
+    heading = "Restore a control plane"
+    assert f"\n## {heading}\n" in (REPOSITORY / RUNBOOK).read_text()
     for target in ("tfc/prod", "tfm/m1", "tfm/worker"):
         text = captf.run("why", target).text
         assert text.split("\n\n")[1].startswith(LOST)

@@ -15,14 +15,12 @@ from captf_controllers.localenv import manifests
 
 #: Pages whose commands another test runs.
 OWN_TEST = (
-    "control-plane-recovery.md",
+    "backup.md",
     "deletion-runbooks.md",
-    "disaster-recovery.md",
     "first-controller.md",
     "move.md",
-    "other-backup-tools.md",
     "proxmox.md",
-    "self-managed.md",
+    "restore.md",
     "tutorial-module.md",
 )
 #: Commands that need nodes, a running manager or the reader's own objects.

@@ -40,9 +40,7 @@ from captf_runtime.objects import (
 )
 from captf_runtime.testing.programs import require
 
-PAGES = [
-    REPOSITORY / "docs" / name for name in ("disaster-recovery.md", "other-backup-tools.md", "install.md")
-]
+PAGES = [REPOSITORY / "docs" / name for name in ("backup.md", "restore.md", "install.md")]
 RUNBOOKS = {name: commands for page in PAGES for name, commands in runbooks_of(page).items()}
 del RUNBOOKS["download"]  # tests/unit/docs/test_install.py runs it.
 RUNBOOKS |= {name: runbooks_of(PAGE)[name] for name in RECOVERY_RUNBOOKS}
@@ -51,10 +49,22 @@ OBJECTS = (("TerraformCluster", "prod"), ("TerraformMachine", "m1"))
 NOT_RUN_HERE = {
     "backups=": "sets the variables",
     "namespace=": "sets the variables",
+    "captf backup /mnt/": "the runbook `backup` with a literal folder",
+    "make management ": "tests/e2e/test_kept_cluster.py",
     "clusterctl delete": "tests/e2e/conftest.py",
     "velero ": "needs a Velero server and object storage; tests/support/velero.py reproduces a backup",
     "etcdctl ": "needs the etcd of a control plane node",
     "etcdutl ": "needs etcd 3.5 or newer",
+}
+#: The runbooks that need real nodes. tests/e2e runs them.
+RUN_ON_NODES = {
+    "management-backup",
+    "secret",
+    "restore-snapshot",
+    "survivor",
+    "replace",
+    "members",
+    "remove-member",
 }
 
 
@@ -125,14 +135,17 @@ def components(harness: Harness, tmp_path: Path) -> Iterator[None]:
 
 
 def test_every_command_of_the_page_is_accounted_for() -> None:
-    recovery, other_tools, install = (page.read_text() for page in PAGES)
-    text = recovery + other_tools + install[install.index("## Uninstall CAPTF") :]
+    backup, restore, install = (page.read_text() for page in PAGES)
+    text = backup + restore + install[install.index("## Uninstall CAPTF") :]
     blocks = map(textwrap.dedent, re.findall(r"^ *```sh\n(.*?)^ *```$", text, re.MULTILINE | re.DOTALL))
     others = [block for block in blocks if block not in RUNBOOKS.values()]
     assert [block for block in others if not block.startswith(tuple(NOT_RUN_HERE))] == []
     calls = re.findall(r"operator\.(?:run|restore_with_velero)\((.*?)\)", Path(__file__).read_text())
     # tests/unit/backup/test_encrypted_backup.py runs `encrypt`.
-    assert set(re.findall(r'"([a-z-]+)"', " ".join(calls))) | {"encrypt", "filter"} == set(RUNBOOKS)
+    assert (
+        set(re.findall(r'"([a-z-]+)"', " ".join(calls))) | {"encrypt", "filter"}
+        == RUNBOOKS.keys() - RUN_ON_NODES
+    )
 
 
 @pytest.mark.real_apiserver

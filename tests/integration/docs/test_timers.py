@@ -24,7 +24,7 @@ pytestmark = [pytest.mark.real_apiserver, pytest.mark.long]
 MANUAL = "\n".join(page.read_text() for page in sorted((REPOSITORY / "docs").glob("*.md")))
 TIMERS = [
     *re.findall(r"(?m)^ *(?:[\d*/,]+ ){5}(.+)", MANUAL),
-    runbooks_of(REPOSITORY / "docs/self-managed.md")["backup"],
+    runbooks_of(REPOSITORY / "docs/move.md")["backup"],
 ]
 
 

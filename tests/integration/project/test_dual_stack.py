@@ -166,7 +166,7 @@ def test_node_that_cannot_get_both_addresses_does_not_join(tmp_path: Path) -> No
 
 
 def test_entries_for_the_flavor_name_a_script_of_its_secret() -> None:
-    entries = yaml.safe_load(examples_of(REPOSITORY / "docs/plain-vms.md")["dual-stack-flavor"])
+    entries = yaml.safe_load(examples_of(REPOSITORY / "docs/vms.md")["dual-stack-flavor"])
     (file,) = entries["files"]
     (secret,) = (obj for obj in generate("cluster-template-vms.yaml", {}) if "stringData" in obj)
     assert file["contentFrom"]["secret"]["name"] == secret["metadata"]["name"]

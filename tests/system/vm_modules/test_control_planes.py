@@ -1,4 +1,4 @@
-"""The commands of docs/control-planes.md, with clusterctl, the real manager and a stand-in provider.
+"""The commands of docs/vms.md, with clusterctl, the real manager and a stand-in provider.
 
 The tests act as Cluster API, and only store the objects of k3s and Talos. `tests/proxmox` runs their controllers.
 """
@@ -37,7 +37,7 @@ pytestmark = [
     ),
 ]
 
-RUNBOOKS = runbooks_of(REPOSITORY / "docs/control-planes.md")
+RUNBOOKS = runbooks_of(REPOSITORY / "docs/vms.md")
 SETTINGS = dict(re.findall(r"(\w+)=(\S+)", RUNBOOKS["settings"]))
 NAME = SETTINGS["CLUSTER_NAME"]
 #: Talos's bootstrap data is no cloud-config, so the module must pass any text unchanged.

@@ -1,4 +1,4 @@
-"""The examples of docs/control-planes.md fit the page and the ready modules. tests/proxmox applies them."""
+"""The examples of docs/vms.md fit the page and the ready modules. tests/proxmox applies them."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.support.templates import substitute
 from captf_controllers.authoring.reading.source import read_module
 from captf_runtime.objects import Object
 
-PAGE = (REPOSITORY / "docs/control-planes.md").read_text()
+PAGE = (REPOSITORY / "docs/vms.md").read_text()
 EXAMPLES = {path.stem: path.read_text() for path in (REPOSITORY / "examples/control-planes").glob("*.yaml")}
 each_example = pytest.mark.parametrize("example", ["k3s", "talos"])
 

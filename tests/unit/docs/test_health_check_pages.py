@@ -10,7 +10,7 @@ from captf_controllers.api.annotations import SKIP_DRAIN, SKIP_VOLUME_DETACH
 
 
 def test_example_of_a_health_check_is_the_complete_check_of_the_class() -> None:
-    (group,) = example("vms-class.md", "health-check")
+    (group,) = example("vms.md", "health-check")
     spec = by_kind("clusterclass-terraform-vms.yaml")["ClusterClass"]["spec"]
     assert group["healthCheck"] == spec["workers"]["machineDeployments"][0]["healthCheck"]
 

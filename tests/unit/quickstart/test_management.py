@@ -339,7 +339,7 @@ def test_files_of_a_deleted_cluster_do_not_identify_another(
     assert (host.folder / "kind").exists()
 
 
-# Another cluster, as in docs/self-managed.md. The stub keeps its objects in the files target-*.
+# Another cluster, as in docs/move.md. The stub keeps its objects in the files target-*.
 
 DIGEST = f"captf.local/machine-module@sha256:{'d' * 64}"
 READY = {"conditions": [{"type": "Ready", "status": "True"}]}

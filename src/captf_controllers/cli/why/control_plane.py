@@ -23,7 +23,7 @@ _RECOVERIES: Final = (
         "fault looks the same to Cluster API"
     ),
     RecoveryOption(
-        'otherwise follow the runbook "Back up and restore a control plane" (docs/control-plane-recovery.md in '
+        'otherwise follow the runbook "Restore a control plane" (docs/restore.md in '
         "CAPTF's repository). It recovers from a surviving VM, or from a snapshot of etcd with the release file "
         "restore-control-plane. The restore of a snapshot destroys what is left of the control plane's VMs, and loses "
         "every change since the snapshot. It keeps the workers and their disks"

@@ -4,6 +4,16 @@ Terraform hashes a provider in `init`, and starts it three times in `plan`. With
 installs nor starts the provider, and connects to the runner's process each time. All configurations of the provider
 would then share that process, and the last one would win. A check could read another region.
 
+A Job therefore shares a process only if its image and its node meet these conditions:
+
+- No `provider` block has an `alias`, and all `provider` blocks are in one module. Blocks in comments count too.
+- That module and the modules that it calls have all the resources and data sources. Only that module calls provider
+  functions.
+- The image's other providers are all in `WITHOUT_PROGRAMS`.
+- The image has the provider in one version and for one platform, and its binary has at least `MIN_PROVIDER_BYTES`.
+- The runtime is the Linux binary of Terraform or OpenTofu, not a script that starts it.
+- The node allows signals within a container, without which the process could not be ended.
+
 Guarantees:
 
 - Only a refresh or a drift check with unchanged settings and credentials shares a process.
