@@ -32,6 +32,7 @@ class Timer:
     def run(self, minute: int, failing: str = "") -> int:
         programs = {
             "captf": f'[ "$1 $3" = "backup --thin" ] && cd "$2" || exit\n'
+            "echo Reading namespace >&2\n"
             f"echo objects {minute} >{name_at(minute)}\n"
             "ls | sed '1d;$d' | xargs rm -f",
             # Like the real program, age writes a header even if it fails later.
@@ -71,6 +72,15 @@ def test_copy_is_deleted_with_its_original(timer: Timer) -> None:
 def test_failure_neither_adds_nor_deletes_a_copy(timer: Timer, failing: str) -> None:
     assert timer.run(3, failing) != 0
     timer.assert_copies(1, 2)
+
+
+def test_only_a_failure_prints_something_for_cron_to_mail(
+    timer: Timer, capfd: pytest.CaptureFixture[str]
+) -> None:
+    timer.run(3)
+    assert capfd.readouterr() == ("", "")
+    timer.run(4, "captf")
+    assert capfd.readouterr().err == "Reading namespace\n"
 
 
 def test_loss_of_the_originals_deletes_no_copy(timer: Timer) -> None:
