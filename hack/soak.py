@@ -54,7 +54,7 @@ class Round:
     tests: int
     #: For each failure, the command that replays it.
     replays: list[str]
-    #: The number of excused harms, by the anchor of a row in docs/known-issues.md.
+    #: The number of excused harms, by the anchor of a known issue in docs/limits.md.
     excused: dict[str, int]
     #: The number of sequences that needed a person after their faults had ended, by their causes.
     waiting: dict[str, int]
@@ -158,7 +158,7 @@ def report(rounds: Sequence[Round]) -> str:
     lines += [f"{count:7}  {causes}" for causes, count in waiting.most_common()]
     lines.append(f"Sequences with an excuse: {sum(result.with_excuse for result in rounds)}.")
     if excused:
-        lines.append("Excused harms for each known issue in docs/known-issues.md:")
+        lines.append("Excused harms for each known issue in docs/limits.md:")
         lines += [f"{count:7}  {issue}" for issue, count in excused.most_common()]
     return "\n".join(lines)
 

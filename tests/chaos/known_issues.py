@@ -6,7 +6,7 @@ from enum import StrEnum
 
 
 class KnownIssue(StrEnum):
-    """Each value is the anchor of a row in docs/known-issues.md, which describes the issue."""
+    """Each value is the anchor of a section in docs/limits.md, which describes the issue."""
 
     MISSED_MEMBER = "missed-member"
     NOT_FOUND_AFTER_PLAN = "not-found-after-plan"

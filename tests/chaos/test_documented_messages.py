@@ -86,17 +86,9 @@ def missing_disk(captf: CommandLine, fleet: Fleet) -> Samples:
     yield "disk-event", not_found_events(fleet)[-1]
     stop(fleet, M1)
     assert health(fleet, M1) == "False/InstanceDegraded"
-    yield "degraded", message(captf)
+    assert "The last check did not find 1 of the machine's resources" in message(captf)
     fleet.env.cloud.stopped.clear()
     fleet.wait_until_ready(M1, within=NODE_SECONDS + REFRESH_SECONDS)
-
-
-def destroy_is_first_to_notice_a_missing_disk(captf: CommandLine, fleet: Fleet) -> Samples:
-    actions.delete_by_hand(fleet.env, M1, "disk")
-    fleet.delete_machine(M1)
-    fleet.run(JOB_SECONDS + 5)
-    yield "disk-destroy", message(captf)
-    fleet.wait_until_destroyed(M1, within=BACKOFF_SECONDS)
 
 
 def wrong_account(captf: CommandLine, fleet: Fleet) -> Samples:
@@ -126,7 +118,6 @@ SCENARIOS: dict[Path, tuple[Scenario, ...]] = {
         destroy_is_first_to_miss_the_vm,
         vm_is_moved_back,
         missing_disk,
-        destroy_is_first_to_notice_a_missing_disk,
         wrong_account,
         renamed_vm,
     ),
@@ -155,6 +146,15 @@ def test_every_sample_has_a_scenario(page: Path) -> None:
 def captf(tmp_path: Path) -> Iterator[CommandLine]:
     with CheckedEnvironment() as env:
         yield CommandLine(env, env.server.kubeconfig(tmp_path / "config"))
+
+
+def test_destroy_that_is_first_to_miss_a_disk_is_retried(captf: CommandLine) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS)
+    actions.delete_by_hand(fleet.env, M1, "disk")
+    fleet.delete_machine(M1)
+    fleet.run(JOB_SECONDS + 5)
+    assert "cannot find module.role.disk.main for the first time" in message(captf)
+    fleet.wait_until_destroyed(M1, within=BACKOFF_SECONDS)
 
 
 def test_destroy_of_a_missing_vm_waits_for_a_witness_after_a_rotation(captf: CommandLine) -> None:

@@ -1,4 +1,4 @@
-"""The simulation excuses only what docs/known-issues.md describes, and counts it."""
+"""The simulation excuses only the known issues in docs/limits.md, and counts them."""
 
 from __future__ import annotations
 
@@ -29,10 +29,9 @@ FOLDER = Path(__file__).parent
 MEMBER = member_ref("p1-a")
 
 
-def test_each_known_issue_is_a_row_of_the_manual() -> None:
-    page = (FOLDER.parents[1] / "docs/known-issues.md").read_text(encoding="utf-8")
-    first_cells = " ".join(re.findall(r"^\| (.+?) \|", page, re.MULTILINE))
-    assert sorted(re.findall(r'<a id="([^"]+)">', first_cells)) == sorted(KnownIssue)
+def test_each_known_issue_is_a_section_of_the_manual() -> None:
+    page = (FOLDER.parents[1] / "docs/limits.md").read_text(encoding="utf-8")
+    assert sorted(re.findall(r'<a id="([^"]+)"></a>\n\n### ', page)) == sorted(KnownIssue)
 
 
 @pytest.mark.parametrize("issue", KnownIssue)

@@ -1,4 +1,4 @@
-"""Saves a Job's reports as its runner does, and compares command output with the samples in docs/cli.md."""
+"""Saves a Job's reports as its runner does, and compares command output with the samples in the manual."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from captf_controllers.runner.report.attachments import VARIABLE
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import SECRET, Object, namespace_of
 
-_PAGE = REPOSITORY / "docs" / "cli.md"
+_PAGE = REPOSITORY / "docs" / "troubleshooting.md"
 
 
 def save_report(harness: Harness, job: Object, report: str, data: dict[str, str]) -> None:
@@ -27,7 +27,7 @@ def save_report(harness: Harness, job: Object, report: str, data: dict[str, str]
 
 
 def assert_documented(command: str, output: str) -> None:
-    """Assert that docs/cli.md shows this output for `captf COMMAND`. `UPDATE_GOLDEN=1` updates the page instead.
+    """Assert that the manual shows this output for `captf COMMAND`. `UPDATE_GOLDEN=1` updates the page instead.
 
     A real API server uses the real time and random UIDs, so timestamps and the hash in a Job's name get fixed values.
     """

@@ -25,7 +25,7 @@ def _named_blocks(page: Path, marker: str, language: str) -> dict[str, str]:
     return {name: re.sub(f"(?m)^{indentation}", "", text) for name, indentation, text in blocks}
 
 
-PAGE = REPOSITORY / "docs" / "deletion-runbooks.md"
+PAGE = REPOSITORY / "docs" / "troubleshooting.md"
 #: The runbooks for deleted CRDs and outdated owner references, which test_disaster_recovery.py runs.
 RECOVERY_RUNBOOKS = ("reinstall", "retain-held", "adopt-held")
 #: A reader confirms these commands after their preview. A test has no terminal, so it passes `--yes`.

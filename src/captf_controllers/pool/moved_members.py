@@ -4,6 +4,18 @@
 Ready. If the Node stays Ready for ten minutes, the instance runs where no Job finds it, and the value becomes `moved`.
 Until a Job finds the instance or a user sets `allow-missing`, the Machine is exempt from remediation, and each Job that
 misses a resource of the member stops. `ledger.missing` has the same rule for a TerraformMachine.
+
+- Only a check or the pool's destroy starts the ten minutes. After a restore or an outage of the Node, the next check
+  that misses the VM starts them again.
+- A name that is not accepted starts them too, because the VM may have moved while another one has its ID. The first
+  check that accepts the name ends them. If the VM is deleted before that check, and after the ten minutes, its
+  destroy waits for `allow-missing`.
+- With new credentials, they start only if the provider that misses the VM finds a resource of some member. A shared
+  role or a record of another provider does not show that the credentials are right.
+- A failed refresh starts them for a VM that it has missed, and for each resource that the state lists as missing. It
+  ends them if it reads each resource of the member that may be the instance, under the stored name. That needs tested
+  settings and credentials, at most 16 missed members and at most 16 unread ones.
+- Cluster API does not update a paused Machine, so its last `NodeReady` condition counts.
 """
 
 from __future__ import annotations

@@ -3,6 +3,15 @@
 A first apply is rejected only if one refresh finds nothing and no other finds anything. A machine whose Node is down,
 or is not Ready during a drain, does not count, because its VM may be deleted. If the apply proceeds without a test, the
 cluster accepts the key once the new Node is Ready, unless another object has found nothing with that key.
+
+An object runs no refresh for a test while it is paused or terminating, waits for a Job slot, or retries a failed apply.
+If the result of its first apply was lost, it can test a key only after one of its checks has run with an accepted key,
+or after its Node is Ready. For a pool, a check must have started while one of its Machines had a Ready Node.
+
+In two cases no object can test a key, so a destroy needs `allow-missing`:
+
+- Each object has lost a whole type of resource, such as its VM, just before the rotation.
+- A machine was created with an untested key and lost its VM before it became a witness, and the key changed again.
 """
 
 from __future__ import annotations

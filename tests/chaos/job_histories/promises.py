@@ -1,4 +1,4 @@
-"""The promises of docs/verification-rules.md, checked after each Job against what has really happened.
+"""The promises of docs/missing-resources.md, checked after each Job against what has really happened.
 
 No check reads a record or a decision of CAPTF. They know only the platform, the provider's responses and the state.
 """

@@ -1,4 +1,4 @@
-"""The sample output in docs/cli.md and the images in docs match what the commands print.
+"""The sample output in docs/troubleshooting.md and the images in docs match what the commands print.
 
 Run this file with `UPDATE_GOLDEN=1` to regenerate them.
 """
@@ -49,7 +49,7 @@ def captf(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[CommandLi
 def test_sample_output_is_current(captf: CommandLine, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(layout, "on_terminal", lambda: True)
     monkeypatch.setenv("COLUMNS", str(WIDTH))
-    path = REPOSITORY / "docs" / "cli.md"
+    path = REPOSITORY / "docs" / "troubleshooting.md"
     page = path.read_text()
     (sample,) = (match for match in SAMPLE.finditer(page) if match[1].startswith("why "))
     hold_deletion(Case(captf.harness, "TerraformMachine"))

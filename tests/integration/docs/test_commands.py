@@ -16,11 +16,11 @@ from captf_controllers.localenv import manifests
 #: Pages whose commands another test runs.
 OWN_TEST = (
     "backup.md",
-    "deletion-runbooks.md",
     "first-controller.md",
     "move.md",
     "proxmox.md",
     "restore.md",
+    "troubleshooting.md",
     "tutorial-module.md",
 )
 #: Commands that need nodes, a running manager or the reader's own objects.

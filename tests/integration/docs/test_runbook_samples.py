@@ -12,7 +12,6 @@ from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import pytest
-from tests.integration.deletion.test_drain import delete_machine, report
 from tests.integration.deletion.test_failed_creations import fail_to_create
 from tests.support import situations
 from tests.support.command_line import CommandLine
@@ -26,8 +25,8 @@ from tests.support.vm_states import VM, VOLUME, write_vm_state
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_runtime.objects import NAMESPACE, SECRET
 
-RUNBOOKS = REPOSITORY / "docs" / "deletion-runbooks.md"
-APPLIED_VALUES = REPOSITORY / "docs" / "applied-values.md"
+RUNBOOKS = REPOSITORY / "docs" / "troubleshooting.md"
+DELETION = REPOSITORY / "docs" / "deletion.md"
 APPROVALS = REPOSITORY / "docs" / "approvals.md"
 REJECTED = "Error: authentication failed: 401 Unauthorized"
 
@@ -67,26 +66,6 @@ def fail_on_volume(case: Case) -> None:
     fail_destroy(case, "Error: volume is locked", f"{VOLUME}: volume is locked")
 
 
-def lost_state(captf: CommandLine, case: Case) -> Samples:
-    def run_restore(_seconds: float) -> None:
-        case.settle()
-        case.end()
-        case.settle()
-
-    provision_vm(case)
-    case.remove_secrets(case.states())
-    case.delete()
-    case.settle()
-    yield "state-lost", message(captf, case)
-    assert captf.on(case, "state restore --serial 2 --yes", between=run_restore).code == 0
-    assert case.job("destroy")
-
-
-def corrupt_state(captf: CommandLine, case: Case) -> Samples:
-    situations.corrupt(case)
-    yield "state-corrupt", message(captf, case)
-
-
 def unknown_outcome(captf: CommandLine, case: Case) -> Samples:
     situations.unconfirmed(case)
     yield "outcome-unknown", message(captf, case)
@@ -109,23 +88,6 @@ def resource_is_given_up(captf: CommandLine, case: Case) -> Samples:
     assert captf.run("state", "rm", "tfm/m1", VOLUME, "--yes", "--no-wait").code == 0
     case.settle()
     assert case.job("destroy")
-
-
-def refused_identity(captf: CommandLine, case: Case) -> Samples:
-    situations.identity_not_allowed(case)
-    yield "identity-refused", message(captf, case)
-
-
-def drain(captf: CommandLine, case: Case) -> Samples:
-    delete_machine(case, "Foreground")
-    report(case, "DrainingNode")
-    case.settle()
-    yield "drain", message(captf, case)
-
-
-def cluster_in_use(captf: CommandLine, case: Case) -> Samples:
-    situations.dependents(case := Case(case.harness, "TerraformCluster"))
-    yield "in-use", message(captf, case).partition(" Kubernetes cannot undo")[0]
 
 
 def left_behind(captf: CommandLine, case: Case) -> Samples:
@@ -182,7 +144,7 @@ def password_is_changed_after_the_failure(captf: CommandLine, case: Case) -> Sam
     yield "old-password", message(captf, case)
     change_password(case)
     assert uses_new_password(case)
-    yield "corrected", case.event_messages("DestroyInputsMismatch")[-1]
+    assert "uses your corrections" in case.event_messages("DestroyInputsMismatch")[-1]
 
 
 def password_was_changed_before_the_failure(captf: CommandLine, case: Case) -> Samples:
@@ -206,11 +168,6 @@ def password_of_a_machine(captf: CommandLine, case: Case) -> Samples:
     yield "machine-note", note(captf, case)
 
 
-def lost_inputs(captf: CommandLine, case: Case) -> Samples:
-    situations.inputs_lost(case)
-    yield "inputs-lost", message(captf, case)
-
-
 def plan_waits(_captf: CommandLine, case: Case) -> Samples:
     case = CaseNamedProd(case.harness, "TerraformCluster")
     case.provision()
@@ -223,23 +180,17 @@ def plan_waits(_captf: CommandLine, case: Case) -> Samples:
 
 SCENARIOS: dict[Path, tuple[Scenario, ...]] = {
     RUNBOOKS: (
-        lost_state,
-        corrupt_state,
         unknown_outcome,
         failed_creation,
         resource_is_given_up,
-        refused_identity,
-        drain,
-        cluster_in_use,
         left_behind,
         terminating_namespace,
         retain,
     ),
-    APPLIED_VALUES: (
+    DELETION: (
         password_is_changed_after_the_failure,
         password_was_changed_before_the_failure,
         password_of_a_machine,
-        lost_inputs,
     ),
     APPROVALS: (plan_waits,),
 }
@@ -260,4 +211,6 @@ def test_samples_are_current(page: Path, scenario: Scenario, tmp_path: Path) -> 
 @pytest.mark.parametrize("page", SCENARIOS, ids=lambda page: page.name)
 def test_every_sample_has_a_scenario(page: Path) -> None:
     source = "".join(map(inspect.getsource, SCENARIOS[page]))
-    assert sorted(sample_names(page)) == sorted(re.findall(r'yield "([a-z-]+)"', source))
+    # tests/integration/cli/test_delete.py compares the sample of `captf delete`.
+    names = [name for name in sample_names(page) if (page, name) != (DELETION, "delete")]
+    assert sorted(names) == sorted(re.findall(r'yield "([a-z-]+)"', source))

@@ -1,4 +1,4 @@
-"""Every command of the runbooks in docs/deletion-runbooks.md works as it is printed, with the real kubectl.
+"""Every command of the runbooks in docs/troubleshooting.md works as it is printed, with the real kubectl.
 
 Velero has restored the object of each runbook, and Flux syncs it before every reconcile.
 """

@@ -109,7 +109,7 @@ def test_report_adds_up_the_excused_harms_of_each_known_issue():
         "      4  a lost VM",
         "      1  a new name",
         "Sequences with an excuse: 2.",
-        "Excused harms for each known issue in docs/known-issues.md:",
+        "Excused harms for each known issue in docs/limits.md:",
         "      3  frequent",
         "      0  rare",
     ]

@@ -2,6 +2,10 @@
 
 In a wrong account or region, an apply would create them again, and a destroy would succeed without effect.
 `verification_request` reads the facts for the decision, and `verification_result` reports what the Job has seen.
+
+While a Node is Ready, a Job stops for each missing resource that may be its instance. That includes a resource on which
+the module's `health` output depends. A pool's member has this protection only if it has a Machine, and if its name is
+the `for_each` key of its resources. After its Node has returned, an apply stops until a check has succeeded.
 """
 
 from __future__ import annotations
@@ -283,6 +287,11 @@ class Verification:
         """Return why a destroy may not run without a refresh, or None if it may.
 
         Such a destroy observes nothing. `planned.missing` and `planned.found` are what earlier Jobs have seen.
+
+        An instance that an earlier Job has missed stops it while the Node is Ready, and a moved one stops it in any
+        case. In a pool, only the Node of that member counts. Apart from that, it runs if every resource was already
+        missing, whatever has changed. Otherwise it needs unchanged settings, accepted credentials, and a first apply
+        whose outcome is known.
         """
         if stop := self._stop_for_name_in_doubt(planned):
             return stop
