@@ -14,8 +14,6 @@ spec:
       kvm1: qemu+tls://kvm1.example.com/system?pkipath=/var/run/captf/credentials
   drift:
     intervalSeconds: 1800
-  jobs:
-    automountServiceAccountToken: false
   defaults:
     drift:
       intervalSeconds: 3600

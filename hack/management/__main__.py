@@ -372,7 +372,7 @@ def _restore(management: Management, backup: SavedBackup, *, is_confirmed: bool)
     for image in lost:
         report(
             f"Warning: neither the backup nor Docker has {image}, so its Jobs cannot start. "
-            'See "Keep module images" in docs/upgrade.md.'
+            'See "Keep module images" in docs/install.md.'
         )
     _wait_for_webhooks(management)
     if not _run_captf(management, "restore", str(backup.file), *(["--yes"] if is_confirmed else [])):

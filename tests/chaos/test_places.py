@@ -153,7 +153,7 @@ def test_destroy_is_verified_after_the_stored_inputs_are_lost(env: CheckedEnviro
 
 
 def test_witness_with_only_global_resources_left_accepts_any_region(env: CheckedEnvironment) -> None:
-    """This is a limit in docs/identities.md."""
+    """This is a known issue in docs/limits.md."""
     starting_points.reset(env, starting_points.all_ready_with_parts)
     check_with_false_response(env, CLUSTER_REF)
     run_normally(env, 1, seconds=1)

@@ -2,6 +2,13 @@
 
 Two parallel applies can get the same ID from a hypervisor, and both succeed. Both states then list one VM. The machines
 stay Ready, because a remediation of either one would drain the Node of the other.
+
+A replacement may get an identifier of a machine whose VM is missing or terminated. The old machine's destroy runs if
+the replacement's VM has another ID, UUID or MAC address, even with the same provider ID or name. It is held if the
+states cannot show that the VMs differ:
+
+* The VM IDs are equal, and the platform has no UUID or MAC address that is compared.
+* The provider IDs are equal, and the old state has no VM of a known type, or its ID is sensitive.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The commands of docs/host-maintenance.md, with the real manager, the libvirt modules and a stand-in provider.
+"""The commands of "Maintain hosts" in docs/machine-health.md, with the real manager and a stand-in for libvirt.
 
 `tests/libvirt` takes the same steps on a real libvirtd. `tests/chaos` migrates and restores VMs.
 """
@@ -23,7 +23,7 @@ from captf_controllers.localenv.manifests import CLUSTER_IMAGE, MACHINE_IMAGE
 
 pytestmark = pytest.mark.long
 
-PAGE = (REPOSITORY / "docs/host-maintenance.md").read_text()
+PAGE = (REPOSITORY / "docs/machine-health.md").read_text()
 COMMANDS = re.findall(r"(?m)(?:^ *|`)((?:kubectl|captf) [^`\n]*\$namespace[^`\n]*)", PAGE)
 HOSTS = {name: f"qemu+ssh://{name}.invalid/system" for name in ("kvm1", "kvm2")}
 

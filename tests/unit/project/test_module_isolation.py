@@ -10,9 +10,12 @@ from tests.support.templates import substitute
 
 #: A cluster's settings for Jobs also apply to its machines and pools.
 CLUSTER = re.compile(r"(?m)^kind: TerraformCluster(Template)?$")
+SAMPLES = REPOSITORY / "config/samples"
 #: The manifests in the YAML files and in the code blocks of the pages.
 CLUSTERS = [
-    pytest.param(document, id=str(path.relative_to(REPOSITORY)))
+    pytest.param(
+        document, path.is_relative_to(SAMPLES) or path.suffix == ".md", id=str(path.relative_to(REPOSITORY))
+    )
     for pattern in (
         "config/**/*.yaml",
         "templates/**/*.yaml",
@@ -27,8 +30,10 @@ CLUSTERS = [
 ]
 
 
-@pytest.mark.parametrize("manifest", CLUSTERS)
-def test_cluster_keeps_the_token_from_its_modules(manifest: str) -> None:
+@pytest.mark.parametrize(("manifest", "is_sample"), CLUSTERS)
+def test_cluster_keeps_the_token_from_its_modules(manifest: str, is_sample: bool) -> None:
+    """A template sets the field, because an object that was applied with the token would otherwise keep it."""
     (cluster,) = substitute(manifest, {})
     spec = cluster["spec"].get("template", cluster)["spec"]
-    assert spec["jobs"]["automountServiceAccountToken"] is False
+    token = spec.get("jobs", {}).get("automountServiceAccountToken")
+    assert token is False or (is_sample and token is None)

@@ -2,6 +2,9 @@
 
 Terraform looks each trigger up among the changes of the plan, and fails if it finds none, not even an unchanged one.
 The JSON plan does not show the triggers, so they are read from the text of the configuration.
+
+A resource whose trigger is left out of a plan is therefore left out too. The trigger of a new member's resource cannot
+be left out, so its replacement needs an approval instead of being postponed.
 """
 
 from __future__ import annotations
