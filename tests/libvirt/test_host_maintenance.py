@@ -1,4 +1,4 @@
-""""Maintain hosts" in docs/machine-health.md, with the shipped modules and a real libvirtd. No guest boots.
+"""The host maintenance of docs/machine-health.md, with the shipped modules and a real libvirtd. No guest boots.
 
 The two failure domains are two transports to one libvirtd, so the host "ssh" is turned off by closing its transport.
 """

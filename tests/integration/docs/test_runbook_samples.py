@@ -27,7 +27,7 @@ from captf_runtime.objects import NAMESPACE, SECRET
 
 RUNBOOKS = REPOSITORY / "docs" / "troubleshooting.md"
 DELETION = REPOSITORY / "docs" / "deletion.md"
-APPROVALS = REPOSITORY / "docs" / "approvals.md"
+APPROVALS = REPOSITORY / "docs" / "clusters.md"
 REJECTED = "Error: authentication failed: 401 Unauthorized"
 
 #: The name and the text of each sample that a scenario produces.

@@ -4,8 +4,8 @@ A running member of a pool keeps the values with which it was created, because a
 VM, or detach a volume. Anything else that the plan would end needs an approval that lists it.
 
 A member's resources have its name in their `for_each` key. In a pool without Machines, they have the key or index of a
-VM. When a pool with Machines only adds or removes members, the replacement of a shared resource is postponed too, such
-as that of a gateway VM with a newer OS image. A change that is left out invokes no `action`.
+VM. When a pool with Machines only adds or removes members, the replacement of a shared resource is postponed too, for
+example if a gateway VM would get a newer OS image. A change that is left out invokes no `action`.
 """
 
 from __future__ import annotations
