@@ -24,7 +24,7 @@ from captf_controllers.api import labels
 from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM
 from captf_controllers.api.owner import Owner
 from captf_controllers.state.descriptions import Description
-from captf_controllers.state.not_found_notes import delete_expired_notes, read_note, write_notes
+from captf_controllers.state.not_found_notes import NoteReason, delete_expired_notes, read_note, write_notes
 from captf_runtime.objects import NAMESPACE, SECRET, Object, labels_of, name_of
 
 
@@ -239,6 +239,29 @@ def test_note_without_the_suffix_label_keeps_only_its_own_address(fleet: Fleet, 
     fleet.wait_until_destroyed(ref)
     ipam.step()
     assert bool(env.stored(IP_ADDRESS_CLAIM)) == is_its_own
+
+
+@pytest.mark.parametrize(
+    ("reason", "argument", "is_kept"),
+    [
+        ("KeptByArgument", "disk.keep_on_remove = true", False),
+        ("KeptByArgument", 'deletion_policy = "ABANDON"', True),
+        ("NotFound", "disk.keep_on_remove = true", True),
+    ],
+)
+def test_note_keeps_no_address_for_the_disk_of_a_destroyed_vm(
+    fleet: Fleet, reason: NoteReason, argument: str, is_kept: bool
+) -> None:
+    env = fleet.env
+    ipam = Allocator(env.client, TEAM, "nodes", ["10.0.0.10"])
+    ref = add_machine_with_address(fleet, ipam)
+    vm = {"server": Description("vm", "4711", argument)}
+    write_notes(env.client, Owner.of(env.get(*ref)), "prod", vm, "", env.clock.now(), reason)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref)
+    ipam.step()
+    assert len(notes(fleet)) == 1
+    assert bool(env.stored(IP_ADDRESS_CLAIM)) == is_kept
 
 
 def test_outage_of_the_ipam_provider_releases_no_address(fleet: Fleet) -> None:

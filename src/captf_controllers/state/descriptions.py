@@ -6,6 +6,7 @@ No other attribute is returned. A name or an ID is hidden in each of these cases
 - It contains a value that the state marks as sensitive in any resource. Providers build IDs from arguments, and the
   result does not have the mark.
 - Its resource exists only in the state. The ID of a `random_string` or a `random_id` is the generated secret.
+- It is the ID of a local file with sensitive content. That is an unsalted checksum, which confirms a guessed password.
 """
 
 from __future__ import annotations
@@ -121,6 +122,8 @@ def _describe(resources: Sequence[_Resource]) -> Resources:
             address = instance_address(resource.module, resource.type, resource.name, instance.index_key)
             # The redactor ignores a secret of fewer than four bytes.
             own_secrets = marked & {name, id_} - {""}
+            if resource.type == "local_sensitive_file" or (resource.type == "local_file" and marked):
+                own_secrets |= {id_} - {""}
             description = Description(name, id_, keeping_argument(resource.type, attributes))
             found[address + deposed_suffix(instance.deposed)] = (description, own_secrets)
     return {

@@ -9,7 +9,7 @@ import json
 from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
-from captf_controllers.json_paths import at
+from captf_controllers.json_paths import at, text_at
 
 
 class _Argument(NamedTuple):
@@ -17,6 +17,9 @@ class _Argument(NamedTuple):
 
     path: str
     value: bool | str
+
+    def __str__(self) -> str:
+        return f"{self.path} = {json.dumps(self.value)}"
 
 
 #: The arguments that keep the whole resource, whatever its type is.
@@ -39,6 +42,9 @@ _KEEP_DISK: Final = {
 }
 #: The types that end with their VM in any case. Source: the documentation of `skip_destroy` for each type.
 _ENDS_WITH_VM: Final = frozenset({"aws_volume_attachment"})
+#: vSphere's provider gives this label and `keep_on_remove` to each disk that the module does not declare, such as a
+#: pod's volume. Source: `DiskRefreshOperation` in vmware/vsphere 2.18.
+_FOREIGN_DISK: Final = "orphaned_disk_"
 
 
 def keeping_argument(type_: str, attributes: object) -> str:
@@ -48,10 +54,15 @@ def keeping_argument(type_: str, attributes: object) -> str:
     """
     if type_ in _ENDS_WITH_VM:
         return ""
-    for path, value in (*_KEEP_RESOURCE, *_KEEP_DISK.get(type_, ())):
-        if value in _values_at(attributes, path.split(".")):
-            return f"{path} = {json.dumps(value)}"
+    for argument in (*_KEEP_RESOURCE, *_KEEP_DISK.get(type_, ())):
+        if argument.value in _values_at(attributes, argument.path.split(".")):
+            return str(argument)
     return ""
+
+
+def keeps_only_a_disk(argument: str) -> bool:
+    """Return whether a destroy deletes the VM itself in spite of this result of `keeping_argument`."""
+    return any(str(one) == argument for arguments in _KEEP_DISK.values() for one in arguments)
 
 
 def _values_at(value: object, path: Sequence[str]) -> Iterator[object]:
@@ -59,4 +70,5 @@ def _values_at(value: object, path: Sequence[str]) -> Iterator[object]:
         yield value
         return
     for block in value if isinstance(value, list) else (value,):
-        yield from _values_at(at(block, path[0]), path[1:])
+        if not text_at(block, "label").startswith(_FOREIGN_DISK):
+            yield from _values_at(at(block, path[0]), path[1:])

@@ -24,6 +24,7 @@ from captf_controllers.api.owner import Owner
 from captf_controllers.migrations.notes import EARLIER_DATA_KEY, converted_note
 from captf_controllers.runner.plan.missing import resource_id
 from captf_controllers.state.descriptions import Resources, managed_resources
+from captf_controllers.state.leftovers import keeps_only_a_disk
 from captf_controllers.state.missing import Missing
 from captf_controllers.state.parsing import StateUnreadable, data_of
 from captf_controllers.state.reader import fetch_state
@@ -161,18 +162,27 @@ def withdraw_notes(client: Verbs, owner: Owner, job: str, *, found_all: bool, ma
                 client.patch(SECRET, name_of(secret), {"data": data}, owner.namespace)
 
 
-def notes_of(client: Verbs, owner: Owner) -> list[Object]:
-    """Return the metadata of an object's notes, including those from before a restore, a move or an adoption.
+def notes_with_addresses(client: Verbs, owner: Owner) -> list[Object]:
+    """Return an object's notes whose resources may still have its IP addresses.
+
+    That includes the notes from before a restore, a move or an adoption, but none that names only a destroyed VM's
+    disks. A full pool releases the oldest address that a note keeps, which a running VM may have.
 
     The notes of an earlier manager lack the label with the suffix, so their content identifies the object.
     """
     selector = f"{labels.NOT_FOUND_SUFFIX}={owner.suffix}"
-    found = client.list(SECRET, owner.namespace, label_selector=selector, metadata_only=True).items
+    found = client.list(SECRET, owner.namespace, label_selector=selector).items
     unlabelled = f"{labels.NOT_FOUND},!{labels.NOT_FOUND_SUFFIX}"
     for secret in client.list(SECRET, owner.namespace, label_selector=unlabelled):
         if (note := read_note(secret)) and (note.kind, note.name) == (owner.kind, owner.name):
             found.append(secret)
-    return found
+    return [secret for secret in found if not _names_only_disks(read_note(secret))]
+
+
+def _names_only_disks(note: Note | None) -> bool:
+    if note is None or note.reason != "KeptByArgument":
+        return False
+    return all(keeps_only_a_disk(one.left_by) for one in note.resources)
 
 
 def read_note(secret: Object) -> Note | None:

@@ -82,6 +82,13 @@ def test_generated_secret_is_not_shown_as_an_id() -> None:
     assert described(resource({"id": "hunter2", "result": "hunter2"}, type_="random_string")) == []
 
 
+def test_checksum_of_a_sensitive_file_is_not_shown_as_an_id() -> None:
+    file = {"id": "f3bbbd66", "content": "hunter2"}
+    assert described(resource(file, type_="local_sensitive_file")) == ["ID (sensitive)"]
+    assert described(resource(file, ["content"], type_="local_file")) == ["ID (sensitive)"]
+    assert described(resource(file, type_="local_file")) == ["ID f3bbbd66"]
+
+
 def test_nothing_is_shown_if_the_marks_have_an_unknown_layout() -> None:
     unknown = resource({"name": "hunter2"})
     unknown["instances"][0]["sensitive_attributes"] = {"name": True}
@@ -101,6 +108,7 @@ def test_nothing_is_shown_if_the_marks_have_an_unknown_layout() -> None:
             {"disk": [{"keep_on_remove": False}, {"keep_on_remove": True}]},
             ["disk.keep_on_remove = true"],
         ),
+        ("vsphere_virtual_machine", {"disk": [{"label": "orphaned_disk_0", "keep_on_remove": True}]}, []),
         (
             "aws_instance",
             {"root_block_device": [{"delete_on_termination": False}]},
