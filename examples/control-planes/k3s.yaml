@@ -1,4 +1,4 @@
-# A k3s cluster on the libvirt or Proxmox modules. docs/control-planes.md describes it.
+# A k3s cluster on the libvirt or Proxmox modules. docs/vms.md#use-k3s-talos-and-other-control-planes describes it.
 apiVersion: cluster.x-k8s.io/v1beta2
 kind: Cluster
 metadata:

@@ -143,7 +143,7 @@ _OUTPUTS: Final = (
 )
 _JOBS: Final = (
     (
-        "[State](../created-objects.md#state-size)",
+        "[State](../limits.md#state-size)",
         f"{parsing.MAX_SECRETS} Secrets, {size(parsing.MAX_STATE_BYTES)} of JSON, {parsing.MAX_RESOURCES:,} "
         f"resources, {parsing.MAX_OUTPUTS:,} root outputs",
         '`StateReadable` reports `StateCorrupt` and "too large". No Job runs.',

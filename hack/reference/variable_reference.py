@@ -32,7 +32,7 @@ _FLAVORS: Final = """\
 
 `clusterctl generate cluster --flavor FLAVOR` reads these variables from the environment. The flavor `default` needs
 no flag. clusterctl's arguments set `CLUSTER_NAME`, `KUBERNETES_VERSION` and the machine counts. Other pages explain
-the variables of the [flavor `vms`](../plain-vms.md) and of the [health checks](../machine-health.md).
+the variables of the [flavor `vms`](../vms.md) and of the [health checks](../machine-health.md).
 """
 #: Matches `${NAME}`, `${NAME:=DEFAULT}`, and `${NAME/OLD/NEW}`, which adds a field only if the variable has a value.
 _SUBSTITUTION: Final = re.compile(
