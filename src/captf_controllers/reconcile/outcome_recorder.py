@@ -139,7 +139,10 @@ class OutcomeRecorder:
         if apply.result is not None and (cause := apply.result.unsaved_state):
             self._store(transitions.state_unsaved(self.ledger, apply.name, cause))
         # If the durable inputs are missing, the state that the apply wrote may be missing too.
-        if crashed(self.client, apply, suffix, progress) or (may_have_applied and not self.ledger.has_inputs):
+        may_lack_state = may_have_applied and not self.ledger.has_inputs
+        # Only the progress record shows whether a failed creation got a response.
+        may_lack_hold = progress is None and apply.result is not None and bool(apply.result.failed_creations)
+        if crashed(self.client, apply, suffix, progress) or may_lack_state or may_lack_hold:
             self._store(transitions.outcome_unknown(self.ledger, apply.name))
 
     def _with_values_of(self, job: FinishedJob) -> Ledger:

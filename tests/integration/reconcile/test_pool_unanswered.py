@@ -6,16 +6,18 @@ import re
 
 import pytest
 from tests.support.environment import TEAM, Harness
-from tests.support.pool_cloud import CloudPool
+from tests.support.pool_cloud import CloudPool, address
 from tests.support.pool_machines import NAME, POOL
 
+from captf_controllers.api import names
 from captf_controllers.api.annotations import CONFIRM_NO_RESOURCES, MANAGED_BY, PAUSED
 from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_POOL,
     TERRAFORM_MACHINE_POOL_MACHINE,
 )
+from captf_controllers.api.ledger_keys import UNCONFIRMED_APPLY
 from captf_controllers.api.storage_keys import UNANSWERED_JOB
-from captf_runtime.objects import JOB, POD, annotations_of, is_deleting, name_of
+from captf_runtime.objects import JOB, POD, SECRET, annotations_of, is_deleting, name_of
 
 
 def scale_out_without_response(harness: Harness) -> CloudPool:
@@ -98,6 +100,24 @@ def test_member_without_an_object_holds_the_whole_pool(harness: Harness) -> None
     status, message = pool.condition("StateReadable")
     assert (status, len(pool.servers)) == ("False/ApplyOutcomeUnknown", 1)
     assert held in message
+
+
+def test_failed_creation_whose_progress_record_is_lost_holds_the_whole_pool(harness: Harness) -> None:
+    pool = scale_out_without_response(harness)
+    harness.settle(POOL, NAME)
+    (member,) = pool.members().keys() - pool.servers.keys()
+    durable = names.durable_inputs_secret(POOL, NAME)
+    harness.client.patch(SECRET, durable, {"metadata": {"finalizers": None}}, TEAM)
+    harness.client.delete(SECRET, durable, TEAM, propagation_policy="Background")
+    harness.finish_job(harness.running_job(NAME), "failed", failedCreations=[address(member)])
+    pool.full_zones = set()
+    pool.run(6, seconds=600)
+    assert (pool.condition("StateReadable")[0], len(pool.servers)) == ("False/ApplyOutcomeUnknown", 1)
+
+    job = annotations_of(harness.get(POOL, NAME))[UNCONFIRMED_APPLY]
+    harness.patch(POOL, NAME, {"metadata": {"annotations": {CONFIRM_NO_RESOURCES: job}}})
+    pool.run_until_ready()
+    assert len(pool.servers) == 2
 
 
 def test_job_of_0_12_0_names_the_member_in_its_result(harness: Harness) -> None:
