@@ -29,7 +29,7 @@ variable "root_volume_gib" {
 variable "volumes_gib" {
   type        = map(number)
   default     = {}
-  description = "The sizes of additional volumes by device name, such as /dev/sdf. They are deleted with the instance, also when a health check replaces it."
+  description = "The sizes of additional volumes by device name, such as /dev/sdf. They are deleted with the instance, so no MachineHealthCheck replaces a Machine that has them."
 }
 
 # Set by CAPTF.

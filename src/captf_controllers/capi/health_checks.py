@@ -6,11 +6,13 @@ from typing import Final
 
 from captf_controllers.api.annotations import AUTOSCALER_MAX_SIZE, AUTOSCALER_MIN_SIZE, KEEP_DATA
 from captf_controllers.api.conditions import FALSE, UNKNOWN
-from captf_controllers.json_paths import at, list_at, text_at
+from captf_controllers.json_paths import at, list_at, mapping_at, text_at
 from captf_runtime.objects import Object
 
 #: The variable of the shipped VM modules that adds data disks.
 DATA_DISKS: Final = "data_disks_gib"
+#: All variables that add data disks. The shipped AWS module takes a map of sizes by device name.
+DISK_VARIABLES: Final = (DATA_DISKS, "volumes_gib")
 
 #: Kubernetes sets all of these conditions to Unknown when a kubelet stops reporting.
 _KUBELET_CONDITIONS: Final = ("Ready", "MemoryPressure", "DiskPressure", "PIDPressure")
@@ -58,7 +60,7 @@ def autoscaler_warning(group: Object, name: str) -> str:
 
 def has_data_disks(variables: object) -> bool:
     """Return whether these variables of a machine module add a data disk."""
-    return bool(list_at(variables, DATA_DISKS))
+    return any(list_at(variables, name) or mapping_at(variables, name) for name in DISK_VARIABLES)
 
 
 def _conditions(check: object, field: str) -> set[tuple[str, str]]:

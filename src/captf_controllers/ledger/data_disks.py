@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from captf_controllers.api.names import member_suffix
-from captf_controllers.capi.health_checks import DATA_DISKS, has_data_disks
+from captf_controllers.capi.health_checks import DISK_VARIABLES, has_data_disks
 from captf_controllers.contract.inputs import MEMBERS_INPUT
 from captf_controllers.json_paths import mapping_at
 from captf_controllers.ledger.model import Ledger
@@ -23,8 +23,9 @@ def adds_data_disks(*applies: RunInputs | None) -> bool:
     """
     # The search saves parsing the inputs of every other machine.
     return any(
-        inputs is not None and DATA_DISKS.encode() in inputs.files.tfvars and has_data_disks(inputs.tfvars())
+        has_data_disks(inputs.tfvars())
         for inputs in applies
+        if inputs is not None and any(name.encode() in inputs.files.tfvars for name in DISK_VARIABLES)
     )
 
 

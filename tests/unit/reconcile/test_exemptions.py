@@ -70,9 +70,16 @@ def test_exemption(facts: str, changes: Object) -> None:
     assert exemption_changes(machine(words), has_disks="disks" in words) == changes
 
 
-@pytest.mark.parametrize(("sizes", "adds_disks"), [([100], True), ([], False)])
-def test_inputs_add_data_disks_if_they_list_a_size(sizes: list[int], adds_disks: bool) -> None:
-    variables = {"data_disks_gib": sizes}
+@pytest.mark.parametrize(
+    ("variables", "adds_disks"),
+    [
+        ({"data_disks_gib": [100]}, True),
+        ({"data_disks_gib": []}, False),
+        ({"volumes_gib": {"/dev/sdf": 100}}, True),
+        ({"volumes_gib": {}}, False),
+    ],
+)
+def test_inputs_add_data_disks_if_they_list_a_size(variables: Object, adds_disks: bool) -> None:
     inputs = Mock(files=Mock(tfvars=json.dumps(variables).encode()), tfvars=lambda: variables)
     assert adds_data_disks(inputs) == adds_disks
 

@@ -57,8 +57,6 @@ resource "aws_instance" "this" {
     encrypted   = true
   }
 
-  # These volumes are for data that a node can lose, as the description of the variable states.
-  # captf:ignore=data-volume
   dynamic "ebs_block_device" {
     for_each = var.volumes_gib
 

@@ -10,8 +10,9 @@ from captf_controllers.authoring.checking.provider_table import RESOURCE_TYPES, 
 from captf_controllers.authoring.reading.call_tree import Scope
 from captf_controllers.authoring.reading.selection import origins_of
 from captf_controllers.authoring.reading.syntax import Node
-from captf_controllers.capi.health_checks import DATA_DISKS
+from captf_controllers.capi.health_checks import DATA_DISKS, DISK_VARIABLES
 
+_PROTECTED = frozenset(f"var.{name}" for name in DISK_VARIABLES)
 _VOLUME_TYPE = re.compile(r"_(disk|volume)(_v\d)?$")
 _SIZE = re.compile(r"(^|_)(size|capacity)(_|$)")
 #: An argument that fills a volume with an image, as a boot disk needs.
@@ -19,7 +20,7 @@ _CONTENT = re.compile(r"(^|_)(source|image|base|backing|snapshot|template|clone)
 
 
 def data_volume_findings(scopes: Sequence[Scope]) -> Iterator[Finding]:
-    """Report the empty volumes and the further disks of a VM that do not follow from the variable `data_disks_gib`."""
+    """Report the empty volumes and the further disks of a VM that do not follow from one of `DISK_VARIABLES`."""
     for scope in scopes:
         for address, resource_type, block in scope.resources():
             if scope.is_disabled(block):
@@ -28,7 +29,7 @@ def data_volume_findings(scopes: Sequence[Scope]) -> Iterator[Finding]:
             if _is_empty_volume(resource_type, block):
                 disks.append((address, block))
             for subject, disk in disks:
-                if f"var.{DATA_DISKS}" not in origins_of(scope, disk, block):
+                if _PROTECTED.isdisjoint(origins_of(scope, disk, block)):
                     message = (
                         f"{subject} may hold data, and a health check that replaces the Machine would erase it. "
                         f"CAPTF prevents that only if an object sets the variable {DATA_DISKS} to a list of sizes. "
