@@ -65,3 +65,10 @@ def test_change_whose_trigger_is_left_out_is_left_out_too() -> None:
 def test_replacement_of_a_new_members_trigger_cannot_be_postponed(adds_member: bool) -> None:
     found = review(block("hv_vm.node", "hv_vm.gateway"), forced("hv_vm.gateway"), *[JOINS] * adds_member)
     assert verdict(found) == (([VM], ["hv_vm.gateway"]) if adds_member else ([VM, "hv_vm.gateway"], []))
+
+
+@pytest.mark.parametrize("trigger", ["hv_vm.gateway", "hv_vm.gateway[0].id", "terraform_data.route"])
+def test_new_member_is_not_left_out_for_an_indexed_or_indirect_trigger(trigger: str) -> None:
+    text = block("hv_vm.node", trigger) + block("terraform_data.route", "hv_vm.gateway")
+    found = review(text, forced("hv_vm.gateway[0]"), change("terraform_data.route", "update"), JOINS)
+    assert verdict(found) == ([VM], ["hv_vm.gateway[0]"])

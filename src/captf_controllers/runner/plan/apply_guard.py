@@ -81,7 +81,7 @@ class ApplyGuard:
         graph = TriggerGraph(plan, self.triggers)
         if self.keep is Keep.UNEDITED_MEMBERS:
             # No plan can create a new member without its triggers.
-            needed = graph.named_by_creations()
+            needed = graph.needed_by_creations()
             omitted += (one for one in self._shared_replacements(plan, ended) if one.name not in needed)
         omitted += graph.unplannable({change.name for change in omitted})
         names = {change.name for change in omitted}

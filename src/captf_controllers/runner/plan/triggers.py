@@ -60,9 +60,15 @@ class TriggerGraph:
             for address in {change.name, module + block}:
                 self._instances[address].append(change)
 
-    def named_by_creations(self) -> set[str]:
-        """Return the addresses that are triggers of a resource which the plan creates."""
-        return {address for one in self._changes if not one.exists for address, _ in self._named_by(one)}
+    def needed_by_creations(self) -> set[str]:
+        """Return the instances that are triggers of a resource which the plan creates, or triggers of these."""
+        seen: set[str] = set()
+        pending = [one for one in self._changes if not one.exists]
+        while pending:
+            for address in {address for address, _ in self._named_by(pending.pop())} - seen:
+                seen.add(address)
+                pending += self._instances[address]
+        return {one.name for address in seen for one in self._instances[address]}
 
     def unplannable(self, omitted: Collection[str]) -> list[Change]:
         """Return the changes that must be left out too, because all instances of one of their triggers are."""
