@@ -2,6 +2,9 @@
 
 Kubernetes reports that response with the same reasons as a rate limit, a denied login or an outage. Only the container
 runtime's text differs. An unknown text never counts as a missing image.
+
+containerd reports only one response, and prefers a mirror's 404 to a failed connection. An unreachable registry behind
+a mirror that lacks the digest therefore counts as a missing image.
 """
 
 from __future__ import annotations

@@ -7,8 +7,9 @@ from __future__ import annotations
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.annotations import HAD_NODE
-from captf_controllers.api.kinds import CLUSTER, MACHINE
+from captf_controllers.api.kinds import CLUSTER, KUBEADM_CONTROL_PLANE, MACHINE
 from captf_controllers.capi.node_health import node_name
+from captf_controllers.capi.owners import owner_reference
 from captf_controllers.webhooks.deletion import GARBAGE_COLLECTOR, Deletion
 from captf_runtime.objects import Object, annotations_of, is_deleting, labels_of, name_of, owner_references
 
@@ -43,7 +44,12 @@ def _has_node(machine: Object) -> bool:
 def _is_deleted_by_owner(deletion: Deletion) -> bool:
     """Return whether the control plane provider or the garbage collector has sent the request.
 
-    The manager may not read the control plane objects of other providers, so it cannot see that one is terminating.
+    The manager knows neither the user of another provider than kubeadm's, nor whether its control plane is terminating.
+    Every request without a propagation policy therefore counts as that provider's.
     """
-    has_owner = any(owner.kind != CLUSTER.kind for owner in owner_references(deletion.obj))
-    return has_owner and (deletion.is_by_cluster_api or deletion.request.user.username in GARBAGE_COLLECTOR)
+    if owner_reference(deletion.obj, KUBEADM_CONTROL_PLANE):
+        return deletion.is_by_cluster_api
+    if all(owner.kind == CLUSTER.kind for owner in owner_references(deletion.obj)):
+        return False
+    request = deletion.request
+    return "propagationPolicy" not in (request.options or {}) or request.user.username in GARBAGE_COLLECTOR

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
@@ -38,6 +39,9 @@ GARBAGE_COLLECTOR: Final = (
     "system:serviceaccount:kube-system:generic-garbage-collector",
     "system:kube-controller-manager",
 )
+#: Matches the ServiceAccounts of Cluster API and of its kubeadm control plane provider, in any namespace. An
+#: installation may have other names, so no rollout and no deletion that a manager checks depends on this pattern.
+CLUSTER_API_USER: Final = "^system:serviceaccount:[^:]+:capi(-kubeadm-control-plane)?-manager$"
 #: The label with which Cluster API marks the infrastructure of a group's Machines, by the kind of the group.
 _GROUP_LABELS: Final = {
     kinds.MACHINE_DEPLOYMENT.kind: labels.DEPLOYMENT_NAME,
@@ -82,11 +86,11 @@ class Deletion:
 
     @property
     def is_by_cluster_api(self) -> bool:
-        """Whether the request has no propagation policy, like those of Cluster API and its providers.
+        """Whether the sender is known to be Cluster API.
 
-        kubectl, Helm, Flux, Argo CD and the garbage collector all send one.
+        The options do not show that. Cluster API sends none, but neither do Terraform and most client libraries.
         """
-        return "propagationPolicy" not in (self.request.options or {})
+        return re.match(CLUSTER_API_USER, self.request.user.username) is not None
 
     def is_a(self, *candidates: Kind) -> bool:
         return any((one.group, one.kind) == (self.request.group, self.request.kind) for one in candidates)

@@ -32,7 +32,9 @@ def admission(tmp_path_factory: pytest.TempPathFactory) -> Iterator[AdmissionEnv
             )
             for user, group in GROUPS.items()
         }
-        created = AdmissionEnvironment(users, tmp_path_factory.mktemp("certificate"), warnings)
+        created = AdmissionEnvironment(
+            users, tmp_path_factory.mktemp("certificate"), warnings, server.kubeconfig()
+        )
         created.grant_alice("team", apiGroups=[kinds.GROUP], resources=["*"], verbs=["*"])
         stack.callback(created.stop)
         created.start()

@@ -27,7 +27,9 @@ from captf_runtime.testing.waiting import eventually
 from captf_runtime.webhook import WebhookServer
 
 RUNNERS = ("system:serviceaccount:default:captf-runner", "system:serviceaccount:default:own")
+CLUSTER_API = "system:serviceaccount:capi-system:capi-manager"
 GROUPS = {
+    CLUSTER_API: "system:masters",
     "admin": "system:masters",
     MANAGER: "system:masters",
     ALICE: "team",
@@ -38,7 +40,8 @@ GROUPS = {
 class AdmissionEnvironment:
     """An API server with one client for each user. The webhooks are served between `start` and `stop`."""
 
-    def __init__(self, users: dict[str, Client], folder: Path, warnings: list[str]) -> None:
+    def __init__(self, users: dict[str, Client], folder: Path, warnings: list[str], kubeconfig: Path) -> None:
+        self.kubeconfig = kubeconfig
         self.warnings = warnings
         self.users, self.admin, self._folder = users, users["admin"], folder
         ca = trustme.CA()
@@ -137,6 +140,12 @@ def denied(*paths: str, message: str = "") -> Iterator[None]:
     assert message in caught.value.message
 
 
-def delete_as_cluster_api(admission: AdmissionEnvironment, obj: Object) -> None:
+def delete_without_options(admission: AdmissionEnvironment, obj: Object, user: str = "admin") -> str:
+    """Send the request of Terraform, of the Python client and of Cluster API, and return the text of the response."""
     kind, name, namespace = admission.address(obj)
-    admission.admin.raw("DELETE", f"/apis/{kind.api_version}/namespaces/{namespace}/{kind.plural}/{name}")
+    path = f"/apis/{kind.api_version}/namespaces/{namespace}/{kind.plural}/{name}"
+    return admission.users[user].raw("DELETE", path).data.decode()
+
+
+def delete_as_cluster_api(admission: AdmissionEnvironment, obj: Object) -> None:
+    delete_without_options(admission, obj, CLUSTER_API)

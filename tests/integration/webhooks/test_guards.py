@@ -14,10 +14,13 @@ from itertools import count
 from typing import Any
 
 import pytest
+from click.testing import CliRunner
 from tests.integration.webhooks.environment import (
+    CLUSTER_API,
     OTHER_CONTROL_PLANE,
     AdmissionEnvironment,
     delete_as_cluster_api,
+    delete_without_options,
     denied,
 )
 from tests.support.environment import FOREIGN_FINALIZER as KEEP
@@ -48,6 +51,8 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_TEMPLATE,
 )
 from captf_controllers.api.labels import CLUSTER_NAME, CONTROL_PLANE, DEPLOYMENT_NAME
+from captf_controllers.cli.captf import main
+from captf_controllers.jobs.own_cluster import CONTROL_PLANE_ROLE
 from captf_controllers.observe.exemptions import HAS_DATA
 from captf_controllers.webhooks import validators
 from captf_controllers.webhooks.deletion import GARBAGE_COLLECTOR
@@ -56,7 +61,7 @@ from captf_runtime import log
 from captf_runtime.client import ApiError, Client
 from captf_runtime.client.config import ClientConfig
 from captf_runtime.controller import ReconcileTimeout
-from captf_runtime.objects import NAMESPACE, Kind, Object, name_of, namespace_of, uid_of
+from captf_runtime.objects import NAMESPACE, NODE, Kind, Object, name_of, namespace_of, uid_of
 from captf_runtime.testing.waiting import eventually
 from captf_runtime.webhook import AdmissionRequest, UserInfo
 
@@ -161,6 +166,7 @@ def test_control_plane_machine_stays_until_another_one_has_a_node(site: Site) ->
     site.delete(new)
     with denied("metadata", message=ONLY_ETCD):
         site.delete(old)
+    assert ONLY_ETCD in delete_without_options(site.admission, old)
     site.annotate(new, HAD_NODE)
     site.delete(old, dry_run=False)
     with denied("metadata", message=ONLY_ETCD):
@@ -195,6 +201,33 @@ def test_provider_and_garbage_collector_can_delete_the_last_machine_of_any_contr
     for user in GARBAGE_COLLECTOR:
         assert not guard_deletion(site.client, replace(request, user=UserInfo(user)))
     assert not guard_deletion(site.client, replace(request, options={"kind": "DeleteOptions"}))
+
+
+def test_kubeadm_provider_can_replace_a_first_machine_that_has_failed(site: Site) -> None:
+    request = site.request(site.machine("only", site.control_plane(), IN_CONTROL_PLANE))
+    provider = UserInfo("system:serviceaccount:any-namespace:capi-kubeadm-control-plane-manager")
+    assert not guard_deletion(site.client, replace(request, user=provider))
+    dashboard = UserInfo("system:serviceaccount:dashboard:admin-user")
+    assert guard_deletion(site.client, replace(request, user=dashboard, options=None))
+
+
+# A Cluster that manages itself
+
+
+def test_own_cluster_keeps_its_control_plane_but_can_lose_a_group(site: Site) -> None:
+    control_plane = site.control_plane()
+    site.machine("only", control_plane, IN_CONTROL_PLANE)
+    site.delete(control_plane)
+    owner = {"cluster-namespace": name_of(site.namespace), "cluster-name": "demo", "machine": "only"}
+    annotations = {f"cluster.x-k8s.io/{key}": value for key, value in owner.items()}
+    node = {"name": name_of(site.namespace), "labels": {CONTROL_PLANE_ROLE: ""}, "annotations": annotations}
+    site.client.create(NODE, {"metadata": node})
+    with denied("metadata", message="Cluster demo manages itself"):
+        site.delete(control_plane)
+    site.delete(site.group(MACHINE_DEPLOYMENT))
+    site.annotate(site.cluster, ALLOW_DELETION)
+    site.delete(site.cluster, dry_run=False)
+    site.delete(control_plane)
 
 
 # --cascade=orphan
@@ -242,12 +275,14 @@ def test_protection_covers_the_manifest_with_and_without_a_manager(site: Site) -
         for obj in manifest:
             with denied("metadata", message=PROTECTED):
                 site.delete(obj)
+            assert PROTECTED in delete_without_options(site.admission, obj)
     with denied("metadata", message=PROTECTED):
         site.client.delete_collection(CLUSTER, name_of(site.namespace), propagation_policy="Background")
     with no_manager(site):
         for obj in manifest:
             with pytest.raises(ApiError, match='failed calling webhook "protect'):
                 site.delete(obj)
+            assert "failed calling webhook" in delete_without_options(site.admission, obj)
     site.annotate(site.cluster, DELETION_PROTECTION, "false")
     for obj in manifest:
         site.delete(obj)
@@ -274,6 +309,10 @@ def test_protection_ends_with_the_deletion_of_the_cluster(site: Site) -> None:
         site.delete(obj, dry_run=False)
 
 
+def in_topology(label: str) -> Object:
+    return {"topology.cluster.x-k8s.io/owned": "", f"topology.cluster.x-k8s.io/{label}": "workers"}
+
+
 def test_protection_stops_no_rollout_repair_or_removal_of_a_group(site: Site) -> None:
     site.annotate(site.cluster, DELETION_PROTECTION)
     old_set = site.group(MACHINE_SET, owner=site.group(MACHINE_DEPLOYMENT))
@@ -281,16 +320,20 @@ def test_protection_stops_no_rollout_repair_or_removal_of_a_group(site: Site) ->
     site.delete(site.add(TERRAFORM_MACHINE_TEMPLATE, "old", {"template": {"spec": spec()}}, site.cluster))
     for kind in (TERRAFORM_CLUSTER, TERRAFORM_MACHINE_POOL):
         site.delete(site.add(kind, "retained", spec()))
-    pool = site.group(MACHINE_POOL, labels={"topology.cluster.x-k8s.io/owned": ""})
-    for obj in (old_set, pool, site.add(TERRAFORM_MACHINE_POOL, "demo", spec(), pool)):
-        if obj["kind"] != TERRAFORM_MACHINE_POOL.kind:
-            with denied("metadata", message=PROTECTED):
-                site.delete(obj)
-        delete_as_cluster_api(site.admission, obj)
+    pool = site.group(MACHINE_POOL, labels=in_topology("pool-name"))
+    deployment = site.group(MACHINE_DEPLOYMENT, "generated", labels=in_topology("deployment-name"))
+    workers = {"machinePools": [{"name": "workers"}], "machineDeployments": [{"name": "workers"}]}
+    site.admission.patch(site.cluster, spec={"topology": {"workers": workers}})
+    for obj in (old_set, pool, deployment):
+        assert PROTECTED in delete_without_options(site.admission, obj)
+    site.admission.patch(old_set, spec={"replicas": 0})
+    site.admission.patch(site.cluster, spec={"topology": {"workers": None}})
+    for obj in (old_set, pool, deployment, site.add(TERRAFORM_MACHINE_POOL, "demo", spec(), pool)):
+        delete_without_options(site.admission, obj)  # Cluster API may have any user name.
         assert "deletionTimestamp" in site.client.get(*site.admission.address(obj))["metadata"]
 
 
-def test_policy_protects_the_namespace_and_single_machines_without_a_manager(site: Site) -> None:
+def test_policy_protects_the_namespace_single_machines_and_collections_without_a_manager(site: Site) -> None:
     def denial(obj: Object) -> str:
         try:
             site.delete(obj)
@@ -298,9 +341,14 @@ def test_policy_protects_the_namespace_and_single_machines_without_a_manager(sit
             return error.message
         return ""
 
+    def delete_collection(obj: Object) -> None:
+        kind, _, namespace = site.admission.address(obj)
+        site.client.delete_collection(kind, namespace, propagation_policy="Background")
+
+    manifest = add_manifest(site)
     neighbour, foreign = Site(site.admission), Site(site.admission, "DockerCluster")
     single, moved = site.machine("single"), site.machine("moved")
-    allowed = [site.machine("replica", site.control_plane()), neighbour.namespace, foreign.namespace]
+    allowed = [site.machine("replica", manifest[2]), neighbour.namespace, foreign.namespace]
     allowed += [neighbour.machine("single"), foreign.machine("single")]
     for one in (foreign, site):
         one.annotate(one.cluster, DELETION_PROTECTION)
@@ -311,6 +359,10 @@ def test_policy_protects_the_namespace_and_single_machines_without_a_manager(sit
             eventually(lambda: PROTECTED in denial(single), "the policy is loaded", timeout=120)
             assert PROTECTED in denial(site.namespace)
             assert [denial(obj) for obj in allowed] == [""] * len(allowed)
+            for obj in manifest:
+                with pytest.raises(ApiError, match=PROTECTED):
+                    delete_collection(obj)
+            delete_collection(neighbour.cluster)
             site.annotate(moved, DELETE_FOR_MOVE, "")
             assert PROTECTED in denial(moved)
             site.admission.patch(site.cluster, spec={"paused": True})
@@ -318,10 +370,27 @@ def test_policy_protects_the_namespace_and_single_machines_without_a_manager(sit
             site.annotate(site.namespace, ALLOW_DELETION)
             site.delete(site.namespace, dry_run=False)
             eventually(lambda: not denial(single), "a terminating namespace passes")
+            for obj in reversed(manifest):
+                delete_collection(obj)
     finally:
         for obj in documents("config/admission-policy/deletion_protection.yaml"):
             kind = site.client.kind(obj["apiVersion"], obj["kind"])
             site.client.delete(kind, name_of(obj), propagation_policy="Background")
+
+
+def test_preview_of_a_deletion_shows_the_denial(site: Site) -> None:
+    def error_of(*target: str) -> str:
+        where = ["-n", name_of(site.namespace), f"--kubeconfig={site.admission.kubeconfig}"]
+        result = CliRunner().invoke(main, ["delete", *target, "--dry-run", *where], catch_exceptions=False)
+        assert result.exit_code == 1, result.output
+        return result.output.partition("nothing was deleted: ")[2]
+
+    site.machine("only", site.control_plane(), IN_CONTROL_PLANE)
+    site.annotate(site.cluster, DELETION_PROTECTION)
+    assert ONLY_ETCD in error_of("machine", "only")
+    assert PROTECTED in error_of("cluster", "demo")
+    with no_manager(site):
+        assert "the CAPTF manager is not running" in error_of("cluster", "demo")
 
 
 # Outages
@@ -360,7 +429,7 @@ def test_failed_lookup_stops_only_a_deletion_that_fails_closed(
         for request in (cluster, group):
             with pytest.raises((ApiError, ReconcileTimeout)):
                 guard_deletion(validators._with_timeout(client), request)
-        for request in (machine, replace(cluster, name=""), replace(group, options=None)):
+        for request in (machine, replace(cluster, name=""), replace(group, user=UserInfo(CLUSTER_API))):
             assert not guard_deletion(validators._with_timeout(client), request)
         assert not guard_namespace(validators._with_timeout(client), site.request(site.namespace))
 
