@@ -15,6 +15,8 @@ misses a resource of the member stops. `ledger.missing` has the same rule for a 
 - A failed refresh starts them for a VM that it has missed, and for each resource that the state lists as missing. It
   ends them if it reads each resource of the member that may be the instance, under the stored name. That needs tested
   settings and credentials, at most 16 missed members and at most 16 unread ones.
+- A Job's result names at most 16 members. If it misses more whose Node is Ready, every member with a Ready Node counts
+  as missed until a later Job misses at most 16.
 - Cluster API does not update a paused Machine, so its last `NodeReady` condition counts.
 """
 
