@@ -10,7 +10,7 @@ from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, ObjectRef
 from tests.chaos.cluster_api import STARTUP_TIMEOUT
-from tests.chaos.fleet import PLAIN_VMS, WITH_DATA, Fleet, Shape
+from tests.chaos.fleet import PLAIN_VMS, WITH_DATA, WITH_NETWORK, Fleet, Shape
 from tests.chaos.profile import chaos_profile
 from tests.chaos.rollout_rules import created_sizes
 from tests.chaos.test_data_disks import OUTAGE_SECONDS
@@ -22,7 +22,18 @@ from tests.chaos.test_overlapping_faults import (
     resize_pool,
     restore_management_cluster,
 )
-from tests.chaos.test_workflows import BACKOFF_SECONDS, Event, crash, fail_next_job, play, scale_down
+from tests.chaos.test_workflows import (
+    BACKOFF_SECONDS,
+    Event,
+    accounts,
+    crash,
+    fail_next_job,
+    play,
+    scale_down,
+    use_wrong_key,
+)
+
+from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL_MACHINE
 
 FINAL_SIZE = 2
 
@@ -127,3 +138,20 @@ def test_broken_edit_costs_no_member_with_data_disks_that_goes_silent(
     power_on(fleet, members[-1])
     fleet.wait_until_pool_is_complete()
     assert (fleet.members, module_env.cloud.tracked(POOL_REF)) == (members, resources)
+
+
+def test_batch_waits_for_the_right_key_and_keeps_the_capacity(module_env: CheckedEnvironment) -> None:
+    env = module_env
+    fleet = Fleet(env, WITH_NETWORK, size=0, members=4)
+    env.patch(*POOL_REF, {"spec": {"rolloutStrategy": "RollingUpdate", "maxSurge": 3}})
+    actions.change_size(env, POOL_REF, FINAL_SIZE)
+    fleet.wait_for("a batch starts", lambda: len(env.stored(TERRAFORM_MACHINE_POOL_MACHINE)) == 7, within=900)
+
+    use_wrong_key(fleet)
+    assert not fleet.run(400, until=lambda: len(env.ready_machines() & {*fleet.members}) < 4)
+    assert accounts(fleet) == {actions.HOME_ACCOUNT}
+    assert created_sizes(env, POOL_REF) != {FINAL_SIZE}
+
+    fleet.rotate_key()
+    fleet.wait_for("the rollout ends", lambda: created_sizes(env, POOL_REF) == {FINAL_SIZE}, within=300)
+    fleet.wait_until_pool_is_complete()

@@ -75,7 +75,14 @@ def test_request_is_retried(
 
 @pytest.mark.parametrize(
     ("between", "connections"),
-    [("nothing", 1), ("not found", 1), ("long pause", 2), ("closed by the server", 2), ("server error", 2)],
+    [
+        ("nothing", 1),
+        ("not found", 1),
+        ("new token", 1),
+        ("long pause", 2),
+        ("closed by the server", 2),
+        ("server error", 2),
+    ],
 )
 def test_connection_is_reused_while_it_is_reliable(
     tmp_path: Path, slept: list[float], monkeypatch: pytest.MonkeyPatch, between: str, connections: int
@@ -89,6 +96,9 @@ def test_connection_is_reused_while_it_is_reliable(
         read_namespace(account)
         if between == "long pause":
             slept.append(6)
+        elif between == "new token":
+            server.revoke(server.token())
+            (tmp_path / "token").write_text(server.token())
         elif between == "closed by the server":
             server.drop_connections()
             eventually(lambda: server.open_connections == 0)
@@ -99,6 +109,26 @@ def test_connection_is_reused_while_it_is_reliable(
                 account.request("GET", "/api/v1/namespaces/absent", about="the namespace", timeout=120)
         read_namespace(account)  # `retry_until` has passed, so an attempt on a closed connection would fail.
     assert handshakes.call_count == connections
+
+
+def test_request_is_repeated_if_a_restart_closes_the_connection_after_its_check(
+    tmp_path: Path, slept: list[float], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with (
+        FakeApiServer(tls=True) as server,
+        closing(ServiceAccount.of(api_access(server, tmp_path))) as account,
+    ):
+
+        def restart_after_check(*_: object) -> tuple[list[object], ...]:
+            server.drop_connections()
+            eventually(lambda: server.open_connections == 0)
+            return [], [], []
+
+        account.retry_until = 60
+        read_namespace(account)
+        monkeypatch.setattr(api_client, "select", SimpleNamespace(select=restart_after_check))
+        read_namespace(account)
+    assert slept == [0.25]
 
 
 def test_first_request_waits_for_the_network_of_the_pod(
