@@ -5,15 +5,18 @@ from __future__ import annotations
 from contextlib import nullcontext, suppress
 
 import pytest
-from tests.chaos import actions, starting_points
+from tests.chaos import actions, backup_file, starting_points
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.cloud_environment import kind_of
+from tests.chaos.fleet import WITH_NETWORK, Fleet
 from tests.chaos.test_disasters import run_normally
 from tests.support.environment import TEAM
 
-from captf_controllers.api.annotations import DELETION_PROTECTION
-from captf_controllers.api.kinds import CLUSTER, MACHINE_POOL
+from captf_controllers.api.annotations import ALLOW_DELETION, DELETION_PROTECTION
+from captf_controllers.api.kinds import CLUSTER, MACHINE, MACHINE_POOL
+from captf_controllers.api.labels import CONTROL_PLANE
+from captf_controllers.localenv.cluster_deletion import add_cluster_finalizer
 from captf_runtime.client import ApiError, Invalid
 from captf_runtime.objects import NAMESPACE, is_deleting
 
@@ -37,6 +40,30 @@ def test_prune_of_a_protected_cluster_destroys_nothing(
     run_normally(env, 2)
     assert not any(is_deleting(env.get(*ref)) for ref in ALL_REFS)
     assert set(env.cloud.existing) == resources
+
+
+@pytest.mark.parametrize("was_deleted", [False, True])
+def test_restored_cluster_is_still_protected(module_env: CheckedEnvironment, was_deleted: bool) -> None:
+    """The restore repeats only the deletion of the last control plane Machine, which a guard would now deny."""
+    env, name = module_env, CLUSTER_REF.name
+    fleet = Fleet(env, WITH_NETWORK, size=1)
+    (machine,) = fleet.machines
+    env.client.patch(MACHINE, machine.name, {"metadata": {"labels": {CONTROL_PLANE: ""}}}, TEAM)
+    env.client.patch(CLUSTER, name, {"metadata": {"annotations": {DELETION_PROTECTION: "true"}}}, TEAM)
+    if was_deleted:
+        add_cluster_finalizer(env.client, name, TEAM)
+        env.client.patch(CLUSTER, name, {"metadata": {"annotations": {ALLOW_DELETION: "true"}}}, TEAM)
+        env.remove(CLUSTER, name)
+        fleet.delete_machine(machine)
+    fleet.run(1)
+    file = backup_file.take(env)
+    assert file is not None
+
+    backup_file.restore(env, file)
+
+    assert is_deleting(env.client.get(MACHINE, machine.name, TEAM)) == was_deleted
+    with pytest.raises(Invalid, match="Cluster prod is protected"):
+        env.remove(CLUSTER, name)
 
 
 def delete_namespace(env: CheckedEnvironment) -> None:

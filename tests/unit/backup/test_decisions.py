@@ -110,6 +110,15 @@ def test_only_a_remediation_request_of_a_user_is_restored(by_captf: bool) -> Non
     assert manifest["metadata"].get("annotations") == (None if by_captf else request)
 
 
+@pytest.mark.parametrize("was_deleted", [False, True])
+def test_override_of_a_terminating_object_is_not_restored(was_deleted: bool) -> None:
+    override = {keys.ALLOW_DELETION: "true"}
+    saved = make(NAMESPACE, "team", annotations=override, **(TERMINATING if was_deleted else {}))
+    expected = None if was_deleted else override
+    assert manifests.manifest_of(saved, {}, "print")["metadata"].get("annotations") == expected
+    assert manifests.missing_metadata(saved, make(NAMESPACE, "team")).get("annotations") == expected
+
+
 def test_manifest_keeps_only_references_to_restored_owners() -> None:
     saved = make(
         TERRAFORM_MACHINE,
