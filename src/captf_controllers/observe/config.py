@@ -131,6 +131,10 @@ def resolve_config(
 ) -> EffectiveConfig:
     """Return the effective configuration of an object. `terraform_cluster` is None if the object has none.
 
+    A machine or pool that cannot identify its TerraformCluster, as after a partial restore, keeps the deletion policy
+    that it last inherited. It is also retained if any TerraformCluster with its cluster name passes on Retain. Its own
+    `spec.deletionPolicy` overrides both.
+
     Args:
         accepted: the result of `read_accepted`.
         possible_clusters: `Owners.possible_clusters`. A machine or pool inherits only Retain from them.
