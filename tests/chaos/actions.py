@@ -223,8 +223,24 @@ def start_drain(env: CheckedEnvironment, ref: ObjectRef, propagation: Propagatio
     env.client.patch(MACHINE, ref.name, {"metadata": {"finalizers": [MACHINE_FINALIZER]}}, TEAM)
     if propagation == "Orphan":
         _override_guards(env, MACHINE, ref.name, TEAM)
-    env.client.delete(MACHINE, ref.name, TEAM, propagation_policy=propagation)
+    try:
+        env.client.delete(MACHINE, ref.name, TEAM, propagation_policy=propagation)
+    except Invalid:
+        assert _control_plane_with_nodes(env) <= {ref.name}, "a Machine was denied beside another etcd member"
+        assert labels.CONTROL_PLANE in labels_of(machine), "a worker's deletion was denied"
+        _override_guards(env, MACHINE, ref.name, TEAM)
+        env.client.delete(MACHINE, ref.name, TEAM, propagation_policy=propagation)
     set_machine_condition(env, ref, "Deleting", "True", "DrainingNode")
+
+
+def _control_plane_with_nodes(env: CheckedEnvironment) -> set[str]:
+    return {
+        name_of(machine)
+        for machine in env.stored(MACHINE)
+        if labels.CONTROL_PLANE in labels_of(machine)
+        and machine.get("status", {}).get("nodeRef")
+        and not is_deleting(machine)
+    }
 
 
 def end_drain(env: CheckedEnvironment, ref: ObjectRef) -> None:

@@ -380,6 +380,7 @@ def _describe_secret(case: Case, secret: Object) -> Object:
 
 
 _VOLATILE_ANNOTATIONS = {
+    storage_keys.EXPIRES_AT,
     storage_keys.RETAINED_AT,
     storage_keys.STATE_BACKUP_TAKEN_AT,
     storage_keys.STATE_BACKUP_SOURCE_JOB,

@@ -35,6 +35,7 @@ from tests.support.fake_server import MANAGER
 from tests.support.steps import Step, do, given, run_steps, scenario_id
 
 from captf_controllers.advice.classification import classify
+from captf_controllers.api import labels
 from captf_controllers.rbac.sweep import sweep_all
 from captf_runtime.client import ApiError
 from captf_runtime.testing.faults import Action, Match, error, forbidden
@@ -121,7 +122,12 @@ def assert_reported(case: Case, rejected: Match) -> None:
         assert CAUSE in str(conditions_of(case.object))
 
 
-def reject_each_request(work: Work) -> None:
+def without_notes(result: dict[str, Any]) -> dict[str, Any]:
+    secrets = {name: one for name, one in result["secrets"].items() if labels.NOT_FOUND not in one["labels"]}
+    return result | {"secrets": secrets}
+
+
+def reject_each_request(work: Work, *, abandons: bool = False) -> None:
     harness = work.case.harness
     start = harness.checkpoint()
     harness.rewind(start)
@@ -134,7 +140,11 @@ def reject_each_request(work: Work) -> None:
                 assert_reported(work.case, match)
             assert fault.hits
             fault.remove()
-            assert work.result() == expected
+            if abandons and (match.verb, match.resource) == ("create", "secrets"):
+                # A note that cannot be written does not hold an abandon.
+                assert without_notes(work.result()) == without_notes(expected)
+            else:
+                assert work.result() == expected
         except AssertionError as failure:
             failure.add_note(f"after the response {response.code} to {match}")
             raise
@@ -162,7 +172,8 @@ def test_deletion_reports_and_survives_each_rejection(
     case = Case(harness, kind)
     run_steps(case, *scenario)
     stays = scenario[-1] is do.adopt_retained_state
-    reject_each_request(Work(case, lambda: has_adopted(case) if stays else case.released, deletion_snapshot))
+    work = Work(case, lambda: has_adopted(case) if stays else case.released, deletion_snapshot)
+    reject_each_request(work, abandons=do.abandon in scenario)
 
 
 @pytest.mark.parametrize(
