@@ -70,7 +70,7 @@ _OBJECTS: Final = {
             "One for each operation that ran with `spec.jobs.logLevel`",
         ),
         (
-            "captf-note-<k>-<name>-<hash>",
+            "captf-not-found-<k>-<name>-<hash>",
             "A note of resources that left a state without being destroyed",
             f"One for each case, for {KEPT_FOR.days} days",
         ),

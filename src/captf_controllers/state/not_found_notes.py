@@ -121,7 +121,7 @@ def write_notes(
     for part in parts:
         note = Note(owner.kind, owner.name, part, reason)
         suffix = names.digest(owner.uid + msgspec.json.encode(note).decode())[:8]
-        name = names.bounded("captf-note-", kind_short(owner.kind), f"{owner.name}-{suffix}")
+        name = names.bounded("captf-not-found-", kind_short(owner.kind), f"{owner.name}-{suffix}")
         metadata = {"name": name, "labels": note_labels, "annotations": annotations}
         try:
             client.create(

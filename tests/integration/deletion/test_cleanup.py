@@ -91,7 +91,7 @@ def test_only_backups_jobs_and_pods_are_left_to_the_garbage_collector(
     (backup,) = case.backups()
     assert [(one.uid, one.controller) for one in owner_references(backup)] == [(case.uid, False)]
     run_steps(case, end)
-    notes = {item for item in owned_object_names(case) if item.startswith("Secret/captf-note-")}
+    notes = {item for item in owned_object_names(case) if item.startswith("Secret/captf-not-found-")}
     assert len(notes) == (end is reconcile.abandons)
     left = {item for item in owned_object_names(case) - notes if not item.startswith(("Job/", "Pod/"))}
     assert left == {f"Secret/{name_of(backup)}"} != owned_object_names(case)
