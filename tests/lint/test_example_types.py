@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.integration.docs.test_library import GUIDE, MIRROR, chapters
+from tests.integration.docs.test_library import MIRROR, PARTS, chapters
 from tests.support.paths import REPOSITORY
 
 
@@ -15,7 +15,7 @@ def test_the_examples_are_typed(tmp_path: Path) -> None:
     """A strict type check of all examples, and with it of everything public that they use."""
     files = [*MIRROR.parent.glob("*.py"), *(REPOSITORY / "examples" / "tokens").glob("*.py")]
     files.append(REPOSITORY / "tests" / "support" / "handler_typing.py")
-    for number, chapter in enumerate(chapters(GUIDE)):
+    for number, chapter in enumerate(chapters(PARTS)):
         file = tmp_path / f"chapter_{number}.py"
         file.write_text(f"# {chapter.title}\n{chapter.program}")
         files.append(file)
