@@ -10,7 +10,7 @@ from tests.support import state_secrets
 
 from captf_controllers.api import names
 from captf_controllers.state.addresses import managed_addresses
-from captf_controllers.state.descriptions import describe_resources
+from captf_controllers.state.descriptions import Description, describe_resources
 from captf_runtime.testing.programs import require
 
 ROOT = """
@@ -58,4 +58,6 @@ def test_addresses_and_sensitive_values_match_those_of_terraform(tmp_path: Path)
     vm = {"attributes": {"name": "node", "id": "user:s3cret"}}
     document = json.loads(content)
     document["resources"].append({"mode": "managed", "type": "hv_vm", "name": "a", "instances": [vm]})
-    assert describe_resources(json.dumps(document).encode()) == {"hv_vm.a": ("node", "(sensitive)")}
+    assert describe_resources(json.dumps(document).encode()) == {
+        "hv_vm.a": Description("node", "(sensitive)")
+    }

@@ -240,7 +240,7 @@ def test_only_the_used_parts_of_a_repository_are_packed(text: str, used: str) ->
         (stored('file("../cli.tfrc")'), 'Use "${path.module}/../cli.tfrc"'),
         (stored('"../disk.img"'), "a Job cannot read it"),
         ('variable "a" { default = "~/.ssh/id.pub" }', "The value of a is a path"),
-        ('resource "local_file" "a" { filename = "a" }', "lost when a Job ends"),
+        ('resource "local_file" "a" { filename = "a" }', "exists only in the Jobs"),
         ('data "terraform_remote_state" "a" { backend = "local" }', "local state file"),
         ('provider "aws" {}', "Without .terraform.lock.hcl"),
         ('module "vpc" { source = "a/vpc/aws" }', 'Set version = "5.1.0"'),

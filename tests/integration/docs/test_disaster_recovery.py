@@ -42,7 +42,6 @@ from captf_runtime.testing.programs import require
 
 PAGES = [REPOSITORY / "docs" / name for name in ("backup.md", "restore.md", "install.md")]
 RUNBOOKS = {name: commands for page in PAGES for name, commands in runbooks_of(page).items()}
-del RUNBOOKS["download"]  # tests/unit/docs/test_install.py runs it.
 RUNBOOKS |= {name: runbooks_of(PAGE)[name] for name in RECOVERY_RUNBOOKS}
 OBJECTS = (("TerraformCluster", "prod"), ("TerraformMachine", "m1"))
 #: The blocks that are not run here, by their first words.
