@@ -20,7 +20,7 @@ from tests.system.places import write_mirror
 
 from captf_controllers.authoring.trying.trial import trial
 from captf_controllers.cli.captf import main
-from captf_controllers.localenv.environment import MODULES, find_runtime, write_runtime
+from captf_controllers.localenv.environment import MODULES, find_runtime
 from captf_runtime.testing.programs import require
 
 # A file represents the infrastructure. Its path is absolute, because each Job has its own working directory.
@@ -154,7 +154,7 @@ def test_pool_without_machines_fails_if_a_new_token_would_stop_it(
     monkeypatch.chdir(tmp_path)
     platform = hypervisor.Hypervisor(tmp_path / "vms")
     hypervisor.write_mirror(tmp_path / "mirror")
-    write_runtime(tmp_path / "terraform", find_runtime())
+    hypervisor.write_runtime_without_tls(tmp_path / "terraform", find_runtime())
     assert captf_module("init --role machinepool --no-pool-machines pool").exit_code == 0
     write_files("pool", {"vms.tf": hypervisor.PROVIDER + POOL_VMS})
     done = captf_module(
@@ -169,7 +169,7 @@ def test_pool_without_machines_fails_if_a_new_token_would_stop_it(
 def test_destroy_is_repeated_after_it_has_missed_a_resource(tmp_path: Path) -> None:
     platform = hypervisor.Hypervisor(tmp_path / "vms")
     hypervisor.write_mirror(tmp_path / "mirror")
-    write_runtime(tmp_path / "terraform", find_runtime())
+    hypervisor.write_runtime_without_tls(tmp_path / "terraform", find_runtime())
     module = shutil.copytree(MODULES / "cluster", tmp_path / "cluster")
     vms = 'resource "hv_vm" "a" { name = "a" }\nresource "hv_vm" "b" { name = "b" }\n'
     write_files(module, {"vms.tf": hypervisor.PROVIDER + vms})

@@ -10,14 +10,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.system.hypervisor import PROVIDER, Fault, Hypervisor, write_mirror
+from tests.system.hypervisor import PROVIDER, Fault, Hypervisor, write_mirror, write_runtime_without_tls
 from tests.system.installation import Installation
 from tests.system.tenant import Tenant, Workload
 from tests.system.test_failed_destroys import User
 
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.localenv import manifests
-from captf_controllers.localenv.environment import MODULES, LocalEnvironment, find_runtime, write_runtime
+from captf_controllers.localenv.environment import MODULES, LocalEnvironment, find_runtime
 from captf_runtime.client.errors import NotFound
 from captf_runtime.testing.programs import require
 
@@ -60,7 +60,7 @@ def local_env(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalEnviron
     modules = {}
     runtimes = {}
     for runtime, binary in (("default", find_runtime()), ("tofu", require("tofu"))):
-        write_runtime(folder / runtime, binary)
+        write_runtime_without_tls(folder / runtime, binary)
         for name in SOURCES:
             modules[image(name, runtime)] = folder / name
             runtimes[image(name, runtime)] = folder / runtime

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 from tests.support.fake_runtime import RunnerResult
-from tests.system.hypervisor import PROVIDER, Hypervisor, write_mirror
+from tests.system.hypervisor import PROVIDER, Hypervisor, write_mirror, write_runtime_without_tls
 from tests.system.module_image import ModuleImage, contract_inputs
 
 from captf_controllers.contract import rendering
@@ -86,6 +86,7 @@ class PoolImage(ModuleImage):
     def __init__(self, folder: Path, binary: Path) -> None:
         super().__init__(folder, "machinepool", binary)
         self.hypervisor = Hypervisor(folder / "hypervisor")
+        write_runtime_without_tls(self.runtime, binary)
         write_mirror(folder / "providers")
         self.write_module()
         self.request: dict[str, Any] = {"salt": "s"}

@@ -7,10 +7,11 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.fake_runtime import RunnerResult
-from tests.system.hypervisor import PROVIDER, Hypervisor, write_mirror
+from tests.system.hypervisor import PROVIDER, Hypervisor, write_mirror, write_runtime_without_tls
 from tests.system.module_image import ModuleImage
 from tests.system.test_runner_reused_ids import RETIRED_IMAGE
 
+from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.plan.missing import resource_id
 from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 
@@ -33,6 +34,7 @@ class Pool(ModuleImage):
     def __init__(self, folder: Path) -> None:
         super().__init__(folder, "machinepool")
         self.hypervisor = Hypervisor(folder / "hypervisor")
+        write_runtime_without_tls(self.runtime, find_runtime())
         write_mirror(folder / "providers")
         (self.module / "members.tf").write_text(PROVIDER + MEMBERS)
         (self.module / "override.tf").write_text(OUTPUTS)

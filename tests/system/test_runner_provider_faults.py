@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from hack.sidecar_api import NAMESPACE, api_access
-from tests.system.hypervisor import PROVIDER, Fault, Hypervisor, write_mirror
+from tests.system.hypervisor import PROVIDER, Fault, Hypervisor, write_mirror, write_runtime_without_tls
 from tests.system.module_image import ModuleImage, contract_inputs, render
 
 from captf_controllers.api.ledger_keys import APPLY_PROGRESS
@@ -34,6 +34,7 @@ class VmImage(ModuleImage):
     def __init__(self, folder: Path, binary: Path) -> None:
         super().__init__(folder, "machine", binary)
         self.hypervisor = Hypervisor(folder / "hypervisor")
+        write_runtime_without_tls(self.runtime, binary)
         write_mirror(folder / "providers")
         (self.module / "vms.tf").write_text(PROVIDER + VMS)
         self.configure(hypervisor=str(self.hypervisor.folder))

@@ -27,7 +27,7 @@ from tests.system.installation import Installation
 from captf_controllers.api.kinds import CAPI_GROUP, CAPI_VERSION, CLUSTER, MACHINE, WORKLOAD_KINDS
 from captf_controllers.cli.captf import main
 from captf_controllers.localenv import manifests
-from captf_controllers.localenv.environment import CLUSTER_API_CRDS, find_runtime, write_runtime
+from captf_controllers.localenv.environment import CLUSTER_API_CRDS, find_runtime
 from captf_runtime.client import AlreadyExists
 from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, Object, generation_of, name_of
 from captf_runtime.testing.front.certificates import new_ca
@@ -91,7 +91,7 @@ class ManagementCluster(Installation):
 
     def _write_images(self) -> None:
         hypervisor.write_mirror(self.folder / "mirror")
-        write_runtime(self.folder / "runtime", self._runtime)
+        hypervisor.write_runtime_without_tls(self.folder / "runtime", self._runtime)
         for image, role in ((manifests.MACHINE_IMAGE, "machine"), (manifests.POOL_IMAGE, "pool")):
             module = self.folder / role
             module.mkdir()

@@ -15,10 +15,10 @@ import yaml
 from tests.support.fake_runtime import RunnerResult
 from tests.support.modules import write_files
 from tests.support.provider_mirror import REGISTRIES
-from tests.system.hypervisor import write_provider
+from tests.system.hypervisor import write_provider, write_runtime_without_tls
 from tests.system.module_image import EXAMPLES, ModuleImage
 
-from captf_controllers.localenv.environment import find_runtime, write_runtime
+from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.redaction import credentials_directory
 
 SCHEMAS = yaml.safe_load(Path(__file__).with_name("schemas.yaml").read_text())
@@ -59,6 +59,8 @@ class Machine:
         folder.mkdir()
         self.platform = platform
         self.image = ModuleImage(folder, "machine", runtime)
+        if isinstance(platform, StandIn):
+            write_runtime_without_tls(self.image.runtime, runtime or find_runtime())
         if platform.mirror:
             (folder / "providers").symlink_to(platform.mirror)
         self.credentials = write_files(credentials_directory(self.image.config), platform.credentials)
@@ -118,8 +120,9 @@ class StandIn(Platform):
         super().__init__(name, _VARIABLES[name], folder / "mirror", {"known_hosts": _KNOWN_HOSTS})
         files = {"schema.json": json.dumps(SCHEMAS[name]), "credentials.json": "{}"}
         self._folder = write_files(folder, files | dict.fromkeys(("faults", "snapshots", "unreachable"), ""))
+        #: A runtime that can start the provider.
         self.runtime = folder / "runtime"
-        write_runtime(self.runtime, find_runtime())
+        write_runtime_without_tls(self.runtime, find_runtime())
         self._vm = "team-a_web" if name == "libvirt" else "web"
         (folder / "resources").mkdir()
         source, current = required_provider(name)
