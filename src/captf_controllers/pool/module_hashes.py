@@ -1,6 +1,9 @@
 """Hashes the image and the variables of a pool's apply. All functions are pure.
 
 Every viewer of a member can read these hashes, so neither lets a viewer test a guess of a Secret's value.
+
+The values with which a member was created are unknown after an adoption, and after the loss of the member's object.
+Such a member counts as up to date until the next edit, even if that edit is an undo.
 """
 
 from __future__ import annotations

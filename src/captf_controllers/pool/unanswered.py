@@ -1,6 +1,9 @@
 """Records on a pool's members that their creation got no response, so that each may have an untracked VM.
 
 The runner names such members in its progress record, which outlives the pod and the Job.
+
+The whole pool is held instead if the VM's address names no member, or if no other resource exists yet. So is a pool
+that adopts a state with such a member, which `StateReadable` then names.
 """
 
 from __future__ import annotations
