@@ -6,6 +6,11 @@ having started. A container that starts at the same moment is interrupted under 
 
 Kubernetes ignores the deadline of a suspended Job. If such a Job never had a pod, stopping it marks it as finished, and
 its per-run Secret is deleted. If it is resumed later, its pod lacks that Secret, and its deadline has passed.
+
+A tool such as Kueue may suspend a Job. One that has no pod yet counts as unable to start after two minutes. If the Job
+had started, its object waits until a user resumes or deletes it.
+
+Any other Job that cannot start is stopped after five minutes, or after fifteen if no cause is visible.
 """
 
 from __future__ import annotations
@@ -108,6 +113,9 @@ def decide_stop(job: JobView, pods: Sequence[PodFacts], now: datetime, signals: 
 
     A Job whose Terraform run has started is stopped only if it is a destroy, and only because a user has chosen to
     retain or abandon the infrastructure instead.
+
+    An abandon stops a destroy only if its pod cannot start, or if it is a retry. A stopped destroy may have deleted a
+    machine's VM but not its disks. The machine that adopts them creates no VM, and is not replaced automatically.
     """
     for pod in pods:
         if pod.job_uid == job.uid and pod.only_sidecar_running:

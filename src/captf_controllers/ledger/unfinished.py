@@ -1,4 +1,8 @@
-"""Describes an apply that has not succeeded: its progress, and what is uncertain about its outcome."""
+"""Describes an apply that has not succeeded: its progress, and what is uncertain about its outcome.
+
+The first apply of a machine or pool also has an unknown outcome if its whole container was killed while it was still
+planning. An import ends that hold, unless the durable inputs are lost.
+"""
 
 from __future__ import annotations
 

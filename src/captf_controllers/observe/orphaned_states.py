@@ -2,6 +2,9 @@
 
 For example, Velero skips an object that was terminating, but restores its state. The Secrets get no label, so an
 object that arrives later uses its state as after any other restore.
+
+A move or a restore can create a state before its object. A state therefore does not count as orphaned while its Cluster
+is paused, or its Secret is less than ten minutes old. The manager checks once per `--sync-period`.
 """
 
 from __future__ import annotations

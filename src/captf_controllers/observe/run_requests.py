@@ -10,6 +10,8 @@ that a value has been handled:
 
 A request only makes a check due or ends a backoff. It never changes another input of the decision about the next Job.
 `reconcile.report.request_status` reports the progress of each request.
+
+The object keeps the digests of the last eight values.
 """
 
 from __future__ import annotations

@@ -103,6 +103,8 @@ def _forgotten_resources(client: Verbs, evidence: Evidence, job: FinishedJob) ->
     """Describe the resources that a Job has forgotten, from the copies of the state before it.
 
     If no copy has one of them, the runner's text becomes a further entry.
+
+    Only the Job's result names them, so they get no note if its pod was deleted before the manager read that result.
     """
     if job.result is None or not job.result.forgotten:
         return {}

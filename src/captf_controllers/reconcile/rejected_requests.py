@@ -3,6 +3,8 @@
 The condition has a patch of its own, after all other requests of the reconcile. A rejection can come before the status
 is computed or after it is written, and the rest of the status must not advance if the object could not be patched.
 `Ready`, `Reconciling` and `Stalled` do not depend on the condition, so Cluster API and GitOps tools ignore it.
+
+The request is retried every minute, or less often if more than 600 objects of one kind are affected.
 """
 
 from __future__ import annotations

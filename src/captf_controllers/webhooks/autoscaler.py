@@ -2,6 +2,9 @@
 
 Either the size annotations or the disks may come last, so both the group and its infrastructure object are checked.
 A group that has both already stays editable, and so does its copy in a move or a restore. `captf why` reports it.
+
+A group of another ClusterClass than `terraform-vms` is not denied, because the manager does not know that class's
+variables.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@
 deletable, because a rollout replaces them. The admission policy `deletion-protection` covers the Cluster's namespace
 and its Machines without a group, because all others of these two kinds must be deletable while no manager runs. It also
 covers the deletion of a collection, which must pass without a manager if the namespace is terminating.
+
+The parts are the TerraformCluster, the control plane, the MachineDeployments, the MachineSets, the MachinePools and the
+TerraformMachinePools. The admission policy is not in force during the first seconds of an API server.
 """
 
 from __future__ import annotations

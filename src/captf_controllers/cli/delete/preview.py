@@ -77,6 +77,8 @@ class Effect(msgspec.Struct, frozen=True, rename="camel"):
 class Preview(msgspec.Struct, frozen=True, rename="camel"):
     """The predicted effects of the deletion of a Cluster, Machine or MachinePool.
 
+    The API server decides `denied` in a dry run, with the permissions of the user.
+
     Attributes:
         replaced_by: the object that creates a replacement, or "". None for a Cluster or a terminating object.
         denied: why the API server denies the deletion, or "".

@@ -53,6 +53,10 @@ def account_for(
 ) -> Result:
     """Return the outcome of each resource. Pure.
 
+    A resource counts as destroyed only if an event or the pool's state confirms that. For a cluster, the result
+    includes the states and notes that earlier machines have left, but nothing that was destroyed before the command
+    started.
+
     Args:
         confirmed: the UIDs of the objects whose destroy has succeeded.
         retained: the retained states by the UID of their object.

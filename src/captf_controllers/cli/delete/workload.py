@@ -43,7 +43,10 @@ class Workload(msgspec.Struct, frozen=True):
 
 
 def read_workload(management: Client, cluster: Object) -> Workload:
-    """Return the load balancers and the volumes of a Cluster. An unreachable cluster takes a few seconds."""
+    """Return the load balancers and the volumes of a Cluster. Local volumes are left out.
+
+    An unreachable cluster is skipped after five seconds.
+    """
     try:
         with connect(cluster, read_kubeconfig(management, cluster), timeout=_TIMEOUT_SECONDS) as client:
             services = _collect(client, SERVICE, _load_balancer)
