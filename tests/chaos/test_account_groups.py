@@ -7,10 +7,10 @@ from tests.chaos import actions, machine_pool, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef, Run
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.fleet_events import accounts, apply_with_key, use_wrong_key
+from tests.chaos.fleet_faults import is_applying, power_off
 from tests.chaos.invariants import SHORTEST_BACKOFF, has_witness
-from tests.chaos.simulated_runner import Outcome, pod_name
-from tests.chaos.test_overlapping_faults import is_applying, power_off
-from tests.chaos.test_workflows import accounts, use_wrong_key
+from tests.chaos.simulated_runner import Outcome
 from tests.support.environment import TEAM
 
 from captf_controllers.api import ledger_keys, names
@@ -25,17 +25,6 @@ def run_jobs(env: CheckedEnvironment, ref: ObjectRef) -> None:
         for job in env.unfinished_jobs(ref):
             env.runner.finish(job)
         env.checked_reconcile(ref)
-
-
-def apply_with_key(
-    env: CheckedEnvironment, ref: ObjectRef, account: str, outcome: Outcome = "succeeded"
-) -> str:
-    """Replace the key before the pod of the first apply starts. Return the name of that pod."""
-    actions.replace_key(env, ref, account)
-    env.settle(*ref)
-    job = env.running_job(ref.name)
-    env.runner.finish(job, outcome, "recorded")
-    return pod_name(job)
 
 
 def assert_destroy_stops(env: CheckedEnvironment, ref: ObjectRef) -> None:

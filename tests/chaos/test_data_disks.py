@@ -9,25 +9,28 @@ import re
 from pathlib import Path
 
 import pytest
-from tests.chaos import actions, cluster_api, moves
+from tests.chaos import actions, cluster_api
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, ObjectRef
-from tests.chaos.cluster_api import NODE_TIMEOUT, STARTUP_TIMEOUT
+from tests.chaos.cluster_api import STARTUP_TIMEOUT
 from tests.chaos.fleet import NODE_SECONDS, WITH_DATA, WITH_NETWORK, Fleet
+from tests.chaos.fleet_events import BACKOFF_SECONDS, delete_cluster, play, scale_up
+from tests.chaos.fleet_faults import FAULTS, end_faults, power_off, power_on, resize_pool
+from tests.chaos.host_events import REFRESH_SECONDS, servers
 from tests.chaos.profile import chaos_profile
-from tests.chaos.test_host_maintenance import REFRESH_SECONDS, servers
-from tests.chaos.test_overlapping_faults import FAULTS, end_faults, power_off, power_on, resize_pool
-from tests.chaos.test_workflows import BACKOFF_SECONDS, delete_cluster, play, scale_up
+from tests.chaos.stateful_machines import (
+    OUTAGE_SECONDS,
+    is_exempt,
+    is_kept,
+    move_without_node_ref,
+    with_checked_machines,
+)
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.kinds import MACHINE
-from captf_controllers.api.labels import CLUSTER_NAME, CONTROL_PLANE
-from captf_runtime.objects import annotations_of
-
-#: An outage that outlasts the health check, and a pool's second check.
-OUTAGE_SECONDS = NODE_SECONDS + NODE_TIMEOUT.seconds + 300
+from captf_controllers.api.labels import CLUSTER_NAME
 
 
 @pytest.fixture(params=["machine", "member"])
@@ -40,20 +43,6 @@ def fleet(request: pytest.FixtureRequest, module_env: CheckedEnvironment) -> Fle
 @pytest.fixture
 def ref(fleet: Fleet) -> ObjectRef:
     return (fleet.members or fleet.machines)[0]
-
-
-def with_checked_machines(env: CheckedEnvironment, size: int) -> Fleet:
-    fleet = Fleet(env, WITH_DATA, size)
-    env.cloud.health_checks |= dict.fromkeys(fleet.machines, "default")
-    return fleet
-
-
-def is_kept(fleet: Fleet, ref: ObjectRef) -> bool:
-    return ref in (*fleet.machines, *fleet.members)
-
-
-def is_exempt(fleet: Fleet, ref: ObjectRef) -> bool:
-    return keys.SKIP_REMEDIATION in annotations_of(fleet.env.peek(MACHINE, ref.name))
 
 
 def alerts(fleet: Fleet) -> list[str]:
@@ -157,18 +146,6 @@ def test_exempt_machines_do_not_let_a_check_replace_more_than_its_limit(
 
 
 # A move
-
-
-def move_without_node_ref(fleet: Fleet, ref: ObjectRef, *, is_control_plane: bool) -> None:
-    """Move to a management cluster that cannot reach the workload cluster, and so cannot rebuild the status."""
-    env = fleet.env
-    if is_control_plane:
-        env.client.patch(MACHINE, ref.name, {"metadata": {"labels": {CONTROL_PLANE: ""}}}, TEAM)
-        fleet.run(1)
-    assert moves.move_cluster(env, ref)
-    env.cloud.nodes.remove(ref)
-    lost = {"status": {"nodeRef": None, "conditions": None}}
-    env.client.patch(MACHINE, ref.name, lost, TEAM, subresource="status")
 
 
 @pytest.mark.parametrize("role", ["control plane", "worker with data disks"])

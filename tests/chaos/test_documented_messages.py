@@ -15,13 +15,12 @@ from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, SECOND_LOOK_SECONDS, Fleet
-from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, REFRESH_SECONDS, migrate, rename, servers, stop
-from tests.chaos.test_workflows import BACKOFF_SECONDS, check, health, use_wrong_key
-from tests.integration.docs.test_runbook_samples import Samples
+from tests.chaos.fleet_events import BACKOFF_SECONDS, check, health, use_wrong_key
+from tests.chaos.host_events import OUTLIVE_SECONDS, REFRESH_SECONDS, migrate, rename, servers, stop
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM
 from tests.support.paths import REPOSITORY
-from tests.support.samples import assert_sample, sample_names
+from tests.support.samples import Samples, assert_sample, sample_names
 
 from captf_controllers.advice.classification import classify
 from captf_controllers.api.kinds import MACHINE

@@ -9,16 +9,7 @@ from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
 from tests.chaos.fleet import NODE_SECONDS, PLAIN_VMS, SHAPES, WITH_DATA, Fleet, Shape
-from tests.chaos.invariants import conditions_of
-from tests.chaos.profile import chaos_profile
-from tests.chaos.test_overlapping_faults import (
-    end_faults,
-    power_off,
-    power_on,
-    resize_pool,
-    restore_management_cluster,
-)
-from tests.chaos.test_workflows import (
+from tests.chaos.fleet_events import (
     BACKOFF_SECONDS,
     Event,
     check,
@@ -28,17 +19,20 @@ from tests.chaos.test_workflows import (
     fail_next_job,
     play,
     reboot_host,
+    renew_token,
     rotate_key,
     scale_down,
     scale_up,
 )
+from tests.chaos.fleet_faults import end_faults, power_off, power_on, resize_pool, restore_management_cluster
+from tests.chaos.invariants import conditions_of
+from tests.chaos.profile import chaos_profile
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM
 
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_PLAN
 from captf_controllers.runner.plan.apply_guard import ApplyGuard, Review
-from captf_runtime.objects import SECRET
 
 WAITS = "False/DestructivePlanBlocked"
 
@@ -57,13 +51,6 @@ def publish_image(fleet: Fleet, ref: ObjectRef) -> None:
 def replace_disks(fleet: Fleet, ref: ObjectRef) -> None:
     """Let every plan replace the disks of the pool's members, although their servers ignore the change."""
     fleet.env.cloud.moved_images.update(fleet.env.cloud.tracked(POOL_REF, "disk"))
-
-
-def renew_token(fleet: Fleet, ref: ObjectRef) -> None:
-    """Change the bootstrap data, which the provider writes to each existing member with a restart."""
-    fleet.env.cloud.outdated_user_data.update(fleet.env.cloud.tracked(POOL_REF, "server"))
-    data = {"value": f"#cloud-config\n# token {fleet.env.cloud.next_number()}\n"}
-    fleet.env.client.patch(SECRET, f"{POOL_REF.name}-bootstrap", {"stringData": data}, TEAM)
 
 
 def edit_module(fleet: Fleet, ref: ObjectRef) -> None:

@@ -11,8 +11,9 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import HealthCheck, Module, ObjectRef
 from tests.chaos.cluster_api import NODE_TIMEOUT, STARTUP_TIMEOUT
 from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet, Shape
-from tests.chaos.test_host_maintenance import REFRESH_SECONDS, joined_machine
-from tests.chaos.test_workflows import health
+from tests.chaos.fleet_events import health
+from tests.chaos.hidden_vms import lose_contact
+from tests.chaos.host_events import REFRESH_SECONDS, joined_machine
 from tests.support.environment import TEAM
 
 from captf_controllers.api.annotations import REMEDIATE_MACHINE
@@ -27,13 +28,6 @@ def fleet(module_env: CheckedEnvironment, shape: Shape) -> Fleet:
 @pytest.fixture
 def plain_fleet(module_env: CheckedEnvironment) -> Fleet:
     return Fleet(module_env, PLAIN_VMS, size=1)
-
-
-def lose_contact(fleet: Fleet, ref: ObjectRef, not_found_seconds: float) -> None:
-    """Cut off the Node. From the start of the refresh that this causes, the host denies that the server exists."""
-    actions.cut_off_node(fleet.env, ref, True)
-    fleet.wait_for("a refresh starts", lambda: fleet.env.unfinished_jobs(ref), NODE_SECONDS + REFRESH_SECONDS)
-    actions.respond_not_found(fleet.env, ref, not_found_seconds, "server")
 
 
 def assert_recovers(fleet: Fleet, ref: ObjectRef) -> None:

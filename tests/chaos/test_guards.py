@@ -6,11 +6,11 @@ from contextlib import nullcontext, suppress
 
 import pytest
 from tests.chaos import actions, backup_file, starting_points
+from tests.chaos.actions import run_normally
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.cloud_environment import kind_of
 from tests.chaos.fleet import WITH_NETWORK, Fleet
-from tests.chaos.test_disasters import run_normally
 from tests.support.environment import TEAM
 
 from captf_controllers.api.annotations import ALLOW_DELETION, DELETION_PROTECTION

@@ -21,8 +21,8 @@ from tests.chaos.cloud import (
     member_ref,
 )
 from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.fleet_events import BACKOFF_SECONDS, check
 from tests.chaos.known_issues import KnownIssue
-from tests.chaos.test_workflows import BACKOFF_SECONDS, check
 from tests.support.cluster_backup import RestoreOptions, Tool
 
 FOLDER = Path(__file__).parent

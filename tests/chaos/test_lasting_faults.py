@@ -15,11 +15,7 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, Module, ObjectRef
 from tests.chaos.cluster_api import STARTUP_TIMEOUT
 from tests.chaos.fleet import NODE_SECONDS, PLAIN_VMS, WITH_DATA, WITH_MACS, WITH_NETWORK, Fleet, Shape
-from tests.chaos.profile import chaos_profile
-from tests.chaos.test_data_disks import OUTAGE_SECONDS
-from tests.chaos.test_host_maintenance import REFRESH_SECONDS, migrate
-from tests.chaos.test_overlapping_faults import power_off, power_on
-from tests.chaos.test_workflows import (
+from tests.chaos.fleet_events import (
     Event,
     check,
     delete_server,
@@ -27,6 +23,10 @@ from tests.chaos.test_workflows import (
     rotate_key,
     select_other_account,
 )
+from tests.chaos.fleet_faults import power_off, power_on
+from tests.chaos.host_events import REFRESH_SECONDS, migrate
+from tests.chaos.profile import chaos_profile
+from tests.chaos.stateful_machines import OUTAGE_SECONDS
 from tests.support.environment import TEAM
 
 from captf_controllers.api import annotations as keys

@@ -14,7 +14,7 @@ from typing import Any
 
 import pytest
 from tests.chaos.invariants import conditions_of
-from tests.chaos.test_crash_points import (
+from tests.chaos.write_scenarios import (
     DELETIONS,
     MAX_RECONCILES,
     POOL,

@@ -9,9 +9,8 @@ from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, ObjectRef, address_of
 from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
-from tests.chaos.simulated_runner import Effect
-from tests.chaos.test_host_maintenance import rename
-from tests.chaos.test_overlapping_faults import (
+from tests.chaos.fleet_events import BACKOFF_SECONDS, check, reboot_host
+from tests.chaos.fleet_faults import (
     delete_digest,
     deny_twice,
     is_applying,
@@ -19,7 +18,9 @@ from tests.chaos.test_overlapping_faults import (
     power_on,
     restore_management_cluster,
 )
-from tests.chaos.test_workflows import BACKOFF_SECONDS, check, reboot_host
+from tests.chaos.hidden_vms import hide_running_member
+from tests.chaos.host_events import rename
+from tests.chaos.simulated_runner import Effect
 
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.jobs.views import view_job
@@ -28,15 +29,6 @@ from captf_controllers.jobs.views import view_job
 @pytest.fixture
 def fleet(module_env: CheckedEnvironment) -> Fleet:
     return Fleet(module_env, PLAIN_VMS, size=0, members=2)
-
-
-def hide_running_member(fleet: Fleet, ref: ObjectRef) -> None:
-    """Let a check miss all resources of a member, whose Node then returns. They are found after ten minutes."""
-    power_off(fleet, ref)
-    actions.respond_not_found(fleet.env, ref, 600)
-    check(fleet, ref)
-    power_on(fleet, ref)
-    fleet.run(NODE_SECONDS + 5)
 
 
 def test_failed_apply_releases_no_missed_member_with_a_ready_node(fleet: Fleet) -> None:

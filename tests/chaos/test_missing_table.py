@@ -7,8 +7,8 @@ from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ObjectRef
 from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
-from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, REFRESH_SECONDS, rename, servers, stop
-from tests.chaos.test_workflows import BACKOFF_SECONDS, check, health, use_wrong_key
+from tests.chaos.fleet_events import BACKOFF_SECONDS, check, health, use_wrong_key
+from tests.chaos.host_events import OUTLIVE_SECONDS, REFRESH_SECONDS, rename, servers, stop
 
 #: What is missing, the Node, the credentials, the result after a check, and what the user does.
 #: An object without a Node follows the rows for a Node that is down.

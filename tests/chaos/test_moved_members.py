@@ -8,7 +8,6 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
 from tests.chaos.cluster_api import NODE_TIMEOUT
 from tests.chaos.fleet import (
-    CONFIRM_SECONDS,
     JOB_SECONDS,
     NODE_SECONDS,
     PLAIN_VMS,
@@ -18,11 +17,7 @@ from tests.chaos.fleet import (
     Fleet,
     Shape,
 )
-from tests.chaos.invariants import conditions_of
-from tests.chaos.test_host_maintenance import OUTLIVE_SECONDS, REFRESH_SECONDS, migrate, servers
-from tests.chaos.test_overlapping_faults import power_off, power_on, restore_management_cluster
-from tests.chaos.test_rule_pairs import destroy_retained
-from tests.chaos.test_workflows import (
+from tests.chaos.fleet_events import (
     BACKOFF_SECONDS,
     Event,
     check,
@@ -31,6 +26,10 @@ from tests.chaos.test_workflows import (
     rotate_key,
     use_wrong_key,
 )
+from tests.chaos.fleet_faults import power_off, power_on, restore_management_cluster
+from tests.chaos.hidden_vms import OUTAGE_SECONDS, destroy_retained, end_move, lose_node_of_moved_member
+from tests.chaos.host_events import OUTLIVE_SECONDS, REFRESH_SECONDS, migrate, servers
+from tests.chaos.invariants import conditions_of
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM
 
@@ -42,7 +41,6 @@ from captf_controllers.api.names import durable_inputs_secret
 from captf_controllers.runner.plan.missing import MAX_MISSING
 from captf_runtime.objects import SECRET, annotations_of, name_of, uid_of
 
-OUTAGE_SECONDS = NODE_SECONDS + BACKOFF_SECONDS + 2 * CONFIRM_SECONDS
 OVERRIDE_FOR_MOVED_VM = "after you have deleted the VM and any copies of its disks on its new host"
 
 
@@ -57,16 +55,6 @@ def marks(fleet: Fleet, ref: ObjectRef) -> set[str]:
         keys.INSTANCE_MISSED,
         keys.SKIP_REMEDIATION,
     }
-
-
-def lose_node_of_moved_member(fleet: Fleet, event: Event = check) -> ObjectRef:
-    ref = fleet.members[0]
-    migrate(fleet, ref)
-    fleet.run(5)
-    event(fleet, ref)
-    actions.cut_off_node(fleet.env, ref, True)
-    fleet.run(OUTAGE_SECONDS)
-    return ref
 
 
 @pytest.mark.parametrize("event", [check, crash, rotate_key, restore_management_cluster])
@@ -87,14 +75,6 @@ def test_moved_member_survives_an_outage_of_its_node(fleet: Fleet, event: Event)
 
 def members_message(fleet: Fleet) -> str:
     return str(conditions_of(fleet.env.get(*POOL_REF))["MembersReady"]["message"])
-
-
-def end_move(fleet: Fleet, member: ObjectRef, end: str, confirmed: ObjectRef) -> None:
-    if end == "moves back":
-        fleet.env.cloud.migrated.clear()
-    else:
-        actions.delete_by_hand(fleet.env, member, "server")
-        actions.confirm_destroy(fleet.env, confirmed, allow_missing=True)
 
 
 @pytest.mark.parametrize("end", ["moves back", "allow-missing"])

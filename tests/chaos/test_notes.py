@@ -10,12 +10,13 @@ from pathlib import Path
 import pytest
 from tests.chaos import actions, backup_file, moves
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import CLUSTER_REF, ObjectRef, address_of, noted_ids
-from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, SECOND_LOOK_SECONDS, WITH_MACS, Fleet
+from tests.chaos.cloud import CLUSTER_REF, address_of, noted_ids
+from tests.chaos.fleet import JOB_SECONDS, PLAIN_VMS, SECOND_LOOK_SECONDS, WITH_MACS, Fleet
+from tests.chaos.fleet_events import add_machine_with_address, delete_cluster
+from tests.chaos.fleet_faults import power_off
+from tests.chaos.hidden_vms import leave_running, migrate_offline
+from tests.chaos.host_events import REFRESH_SECONDS, servers
 from tests.chaos.invariants import assert_no_secret
-from tests.chaos.test_host_maintenance import REFRESH_SECONDS, servers
-from tests.chaos.test_overlapping_faults import power_off
-from tests.chaos.test_workflows import delete_cluster
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM
 from tests.support.ipam import Allocator
@@ -35,21 +36,6 @@ def fleet(module_env: CheckedEnvironment) -> Fleet:
 
 def notes(fleet: Fleet) -> list[Object]:
     return [one for one in fleet.env.stored(SECRET) if labels.NOT_FOUND in labels_of(one)]
-
-
-def migrate_offline(fleet: Fleet, ref: ObjectRef) -> str:
-    """Stop the machine's server, move it to where no Job finds it, and return its ID."""
-    (server,) = servers(fleet, ref)
-    power_off(fleet, ref)
-    fleet.env.cloud.migrated.add(server)
-    return server
-
-
-def leave_running(fleet: Fleet, ref: ObjectRef) -> str:
-    server = migrate_offline(fleet, ref)
-    fleet.delete_machine(ref)
-    fleet.wait_until_destroyed(ref, within=JOB_SECONDS + SECOND_LOOK_SECONDS)
-    return server
 
 
 def sweep_after(fleet: Fleet, days: int) -> None:
@@ -191,13 +177,6 @@ def test_stopped_vm_that_has_kept_its_name_or_its_mac_is_destroyed(fleet: Fleet,
 
 
 # Addresses
-
-
-def add_machine_with_address(fleet: Fleet, ipam: Allocator) -> ObjectRef:
-    ref = fleet.add_machine(addressesFromPools=[ipam.pool])
-    fleet.wait_for(f"{ref.name} is Ready", lambda: ipam.step() or fleet.is_ready(ref), 300)
-    fleet.run(NODE_SECONDS + 1)
-    return ref
 
 
 @pytest.mark.parametrize("end", ["30 days pass", "a user deletes the note", "the pool is full"])

@@ -12,10 +12,10 @@ from tests.chaos.backup_file import BackupFile
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, PLAIN_VMS, Fleet
+from tests.chaos.fleet_events import health
+from tests.chaos.fleet_faults import power_off
 from tests.chaos.starting_points import StartingPoint
-from tests.chaos.test_invariants import PROFILE, ManagementCluster, run_sequence
-from tests.chaos.test_overlapping_faults import power_off
-from tests.chaos.test_workflows import health
+from tests.chaos.state_machine import PROFILE, ManagementCluster, run_sequence
 
 from captf_controllers.api import ledger_keys
 from captf_runtime.objects import annotations_of, is_deleting, uid_of

@@ -7,69 +7,40 @@ Most faults last until the end of a random sequence, and hit one of few machines
 from __future__ import annotations
 
 import pytest
-from tests.chaos import actions, backup_file, machine_pool
+from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import NAME_IN_DOUBT, POOL_REF, ObjectRef
-from tests.chaos.cloud_environment import infrastructure_of
+from tests.chaos.cloud import POOL_REF, ObjectRef
 from tests.chaos.fleet import (
-    CONFIRM_SECONDS,
     JOB_SECONDS,
-    NODE_SECONDS,
     PLAIN_VMS,
     WITH_NETWORK,
     Fleet,
     Shape,
 )
-from tests.chaos.profile import chaos_profile
-from tests.chaos.simulated_module import TYPE_WITH_MAC
-from tests.chaos.test_host_maintenance import (
-    OUTLIVE_SECONDS,
-    REFRESH_SECONDS,
-    rename,
-    restore_under_another_name,
-    servers,
-)
-from tests.chaos.test_workflows import (
+from tests.chaos.fleet_events import (
     BACKOFF_SECONDS,
-    Event,
     check,
-    crash,
     delete_cluster,
-    delete_server,
     fail_next_job,
     play,
-    reboot_host,
-    rotate_key,
-    scale_down,
     scale_up,
 )
-
-from captf_controllers.api import ledger_keys
-from captf_controllers.api.kinds import MACHINE
-from captf_controllers.observe.exemptions import has_moved
-from captf_runtime.objects import annotations_of
-
-#: The time after which a Job that cannot pull its digest has been replaced with one that runs the tag.
-FALLBACK_SECONDS = 190
-
-
-def power_off(fleet: Fleet, ref: ObjectRef) -> None:
-    """Shut the server down. Its kubelet reports that at once."""
-    actions.set_power(fleet.env, ref, False)
-    actions.update_node(fleet.env, ref)
-
-
-def power_on(fleet: Fleet, ref: ObjectRef) -> None:
-    actions.set_power(fleet.env, ref, True)
-
-
-def move_while_off(fleet: Fleet, ref: ObjectRef) -> None:
-    """Start the server on another host after a check has missed it. It moves back after ten minutes."""
-    power_off(fleet, ref)
-    actions.respond_not_found(fleet.env, ref, 600, "server")
-    check(fleet, ref)
-    power_on(fleet, ref)
-    fleet.run(NODE_SECONDS)
+from tests.chaos.fleet_faults import (
+    FAULTS,
+    check_with_another_module,
+    delete_digest,
+    end_faults,
+    is_applying,
+    power_off,
+    push_tag_again,
+    resize_pool,
+    restore_management_cluster,
+)
+from tests.chaos.host_events import (
+    OUTLIVE_SECONDS,
+    servers,
+)
+from tests.chaos.profile import chaos_profile
 
 
 def migrate_and_power_off(fleet: Fleet, ref: ObjectRef) -> None:
@@ -96,119 +67,6 @@ def migrate_and_delete_machine(fleet: Fleet, ref: ObjectRef) -> None:
         fleet.delete_machine(ref)
 
 
-def end_migrations(fleet: Fleet) -> None:
-    """Move the servers back. A member whose VM was deleted on another host waits for `allow-missing`.
-
-    So does one whose VM was deleted after its Node had outlived a doubt about its name.
-    """
-    env, cloud = fleet.env, fleet.env.cloud
-    for ref in filter(lambda ref: ref.is_member, map(infrastructure_of, env.stored(MACHINE))):
-        is_deleted = not servers(fleet, ref)
-        is_marked = has_moved(env.peek(MACHINE, ref.name) or {})
-        may_have_moved = cloud.migrated.union(cloud.new_names if is_marked else ())
-        if is_deleted and any(name.startswith(f"{ref.name}-") for name in may_have_moved):
-            cloud.waits_for_person.add("a moved VM of a pool's member that was deleted")
-            fleet.delete_machine(ref)
-            actions.confirm_destroy(env, ref, allow_missing=True)
-    cloud.migrated.clear()
-    cloud.outlived.clear()
-
-
-def deny_twice(fleet: Fleet, ref: ObjectRef) -> None:
-    """Let the host deny a stopped server for one check, and for a later one. The check between them fails."""
-    env = fleet.env
-    power_off(fleet, ref)
-    actions.respond_not_found(env, ref, 60, "server")
-    check(fleet, ref)
-    fleet.run(CONFIRM_SECONDS, until=lambda: env.unfinished_jobs(ref.workload))
-    for job in env.unfinished_jobs(ref.workload):
-        if env.runner.start(job):
-            env.runner.finish(job, "failed")
-    actions.respond_not_found(env, ref, 120, "server")
-    check(fleet, ref)
-
-
-def is_applying(fleet: Fleet) -> bool:
-    return any(fleet.env.run_of(job).op == "apply" for job in fleet.env.unfinished_jobs())
-
-
-def restore_management_cluster(fleet: Fleet, ref: ObjectRef) -> None:
-    """Restore a current backup. One that was taken during an apply needs a person: see `test_outdated_backups.py`."""
-    env = fleet.env
-    if fleet.run(JOB_SECONDS, until=lambda: not is_applying(fleet)):
-        file = backup_file.take(env)
-        assert file is not None
-        backup_file.restore(env, file)
-
-
-def push_tag_again(fleet: Fleet, ref: ObjectRef) -> None:
-    fleet.env.cloud.outdated_modules.update(fleet.refs)
-
-
-def interrupt_registry(fleet: Fleet, ref: ObjectRef) -> None:
-    """Let every pull fail from just before a check."""
-    fleet.registry_down = True
-    check(fleet, ref)
-    fleet.run(FALLBACK_SECONDS)
-    fleet.registry_down = False
-
-
-def delete_digest(fleet: Fleet, ref: ObjectRef) -> None:
-    fleet.without_digest.add(ref.workload)
-
-
-def resize_pool(fleet: Fleet, ref: ObjectRef) -> None:
-    machine_pool.scale(fleet.env, 3 if machine_pool.replicas(fleet.env) == 2 else 2)
-
-
-def end_doubts_about_names(fleet: Fleet, ref: ObjectRef) -> None:
-    """After a restore or a miss, another name waits for a user if no Node can show that the VM is the object's own."""
-    cloud = fleet.env.cloud
-    was_restored = ledger_keys.RESTORED in annotations_of(fleet.env.get(*ref))
-    if was_restored and (reused := cloud.reused_ids.intersection(fleet.env.state_of(ref).ids or ())):
-        cloud.waits_for_person.add(NAME_IN_DOUBT)
-        cloud.reused_ids -= reused
-    if cloud.modules[ref].server_type == TYPE_WITH_MAC:
-        return  # CAPTF recognizes the object's own servers.
-    for server in cloud.tracked(ref, "server"):
-        machine = cloud.existing[server].machine
-        # A member has no Node if its apply has failed and reported no provider ID.
-        is_in_doubt = machine not in cloud.nodes and (was_restored or machine in cloud.misses)
-        if is_in_doubt and cloud.new_names.pop(server, None):
-            cloud.waits_for_person.add(NAME_IN_DOUBT)
-
-
-def end_faults(fleet: Fleet) -> None:
-    """Give the faults the time to cause a replacement, and then start every server and repair the registry."""
-    fleet.run(REFRESH_SECONDS + CONFIRM_SECONDS)
-    end_migrations(fleet)
-    fleet.env.cloud.stopped.clear()
-    fleet.env.cloud.denied.clear()
-    fleet.without_digest.clear()
-    for ref in fleet.refs:
-        end_doubts_about_names(fleet, ref)
-    fleet.run(NODE_SECONDS)
-
-
-#: An event occurs several times if it is harmless unless it meets two others.
-FAULTS: list[Event] = [
-    *[rename, power_off, restore_management_cluster] * 3,
-    *[push_tag_again, move_while_off] * 2,
-    check,
-    crash,
-    delete_digest,
-    delete_server,
-    deny_twice,
-    fail_next_job,
-    interrupt_registry,
-    power_on,
-    reboot_host,
-    restore_under_another_name,
-    rotate_key,
-    scale_down,
-]
-
-
 @pytest.mark.parametrize("seed", range(chaos_profile(4).max_examples))
 def test_random_faults_cost_no_machine(module_env: CheckedEnvironment, shape: Shape, seed: int) -> None:
     fleet = Fleet(module_env, shape, size=1)
@@ -228,16 +86,6 @@ def test_random_faults_cost_no_pool_member(module_env: CheckedEnvironment, shape
 
 
 # Reduced sequences that the search has found
-
-
-def check_with_another_module(fleet: Fleet, ref: ObjectRef) -> None:
-    push_tag_again(fleet, ref)
-    delete_digest(fleet, ref)
-    check(fleet, ref)
-    fleet.run(FALLBACK_SECONDS)
-    fleet.without_digest.clear()
-    fleet.run(JOB_SECONDS + 5)
-    assert any(run.has_other_module for run in fleet.env.cloud.runs.values())
 
 
 def test_deleted_pool_keeps_its_nodes_for_the_drain_after_a_fallback(module_env: CheckedEnvironment) -> None:

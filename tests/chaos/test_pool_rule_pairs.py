@@ -11,16 +11,14 @@ from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, PLAIN_VMS, WITH_DATA, Fleet
+from tests.chaos.fleet_events import BACKOFF_SECONDS, Event, check, rolling_pool, use_wrong_key
+from tests.chaos.fleet_faults import delete_digest, power_off, power_on, restore_management_cluster
+from tests.chaos.hidden_vms import end_move, lose_node_of_moved_member
 from tests.chaos.moves import move_cluster
 from tests.chaos.rollout_rules import created_sizes
-from tests.chaos.test_moved_members import end_move, lose_node_of_moved_member
-from tests.chaos.test_overlapping_faults import delete_digest, power_off, power_on, restore_management_cluster
-from tests.chaos.test_rollouts import rolling_pool
-from tests.chaos.test_workflows import BACKOFF_SECONDS, Event, check, use_wrong_key
-from tests.integration.reconcile.test_pool_edits import DATA_DISKS, NEW_OS, SILENT, start
-from tests.integration.reconcile.test_pool_unanswered import confirm
 from tests.support.environment import Harness
 from tests.support.pool_cloud import CloudPool
+from tests.support.pool_edits import DATA_DISKS, NEW_OS, SILENT, confirm, start
 from tests.support.pool_machines import NAME
 
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL

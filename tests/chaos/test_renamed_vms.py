@@ -12,16 +12,16 @@ from tests.chaos import actions, backup_file
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ObjectRef
 from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
-from tests.chaos.test_false_reasons import lose_contact
-from tests.chaos.test_host_maintenance import (
+from tests.chaos.fleet_events import BACKOFF_SECONDS, check
+from tests.chaos.fleet_faults import move_while_off, power_off, power_on
+from tests.chaos.hidden_vms import lose_contact
+from tests.chaos.host_events import (
     REFRESH_SECONDS,
     joined_machine,
     rename,
     restore_under_another_name,
     servers,
 )
-from tests.chaos.test_overlapping_faults import move_while_off, power_off, power_on
-from tests.chaos.test_workflows import BACKOFF_SECONDS, check
 from tests.support.command_line import CommandLine
 
 from captf_controllers.api import ledger_keys

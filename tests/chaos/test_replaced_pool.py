@@ -7,8 +7,8 @@ from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
-from tests.chaos.test_overlapping_faults import check_with_another_module
-from tests.chaos.test_workflows import Event
+from tests.chaos.fleet_events import Event
+from tests.chaos.fleet_faults import check_with_another_module
 from tests.support.environment import TEAM
 
 from captf_controllers.api.kinds import MACHINE_POOL

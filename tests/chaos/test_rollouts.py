@@ -11,37 +11,27 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, ObjectRef
 from tests.chaos.cluster_api import STARTUP_TIMEOUT
 from tests.chaos.fleet import PLAIN_VMS, WITH_DATA, WITH_NETWORK, Fleet, Shape
-from tests.chaos.profile import chaos_profile
-from tests.chaos.rollout_rules import created_sizes
-from tests.chaos.test_data_disks import OUTAGE_SECONDS
-from tests.chaos.test_ended_vms import renew_token
-from tests.chaos.test_overlapping_faults import (
-    end_faults,
-    power_off,
-    power_on,
-    resize_pool,
-    restore_management_cluster,
-)
-from tests.chaos.test_workflows import (
+from tests.chaos.fleet_events import (
     BACKOFF_SECONDS,
     Event,
     accounts,
     crash,
     fail_next_job,
     play,
+    renew_token,
+    resume,
+    rolling_pool,
     scale_down,
     use_wrong_key,
 )
+from tests.chaos.fleet_faults import end_faults, power_off, power_on, resize_pool, restore_management_cluster
+from tests.chaos.profile import chaos_profile
+from tests.chaos.rollout_rules import created_sizes
+from tests.chaos.stateful_machines import OUTAGE_SECONDS
 
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL_MACHINE
 
 FINAL_SIZE = 2
-
-
-def rolling_pool(env: CheckedEnvironment, shape: Shape) -> Fleet:
-    fleet = Fleet(env, shape, size=0, members=2)
-    resume(fleet, POOL_REF)
-    return fleet
 
 
 def edit(fleet: Fleet, ref: ObjectRef) -> None:
@@ -59,10 +49,6 @@ def undo(fleet: Fleet, ref: ObjectRef) -> None:
 
 def pause(fleet: Fleet, ref: ObjectRef) -> None:
     fleet.env.patch(*POOL_REF, {"spec": {"rolloutStrategy": "OnDelete"}})
-
-
-def resume(fleet: Fleet, ref: ObjectRef) -> None:
-    fleet.env.patch(*POOL_REF, {"spec": {"rolloutStrategy": "RollingUpdate"}})
 
 
 def change_max_surge(fleet: Fleet, ref: ObjectRef) -> None:

@@ -10,18 +10,17 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, Module, ObjectRef, noted_ids
 from tests.chaos.cluster_api import STARTUP_TIMEOUT
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, WITH_DATA, WITH_MACS, WITH_NETWORK, Fleet, Shape
-from tests.chaos.test_data_disks import (
+from tests.chaos.fleet_events import add_machine_with_address, delete_cluster
+from tests.chaos.fleet_faults import power_on
+from tests.chaos.hidden_vms import destroy_retained, leave_running, migrate_offline
+from tests.chaos.host_events import REFRESH_SECONDS, migrate, servers, stop
+from tests.chaos.stateful_machines import (
     OUTAGE_SECONDS,
     is_exempt,
     is_kept,
     move_without_node_ref,
     with_checked_machines,
 )
-from tests.chaos.test_host_maintenance import REFRESH_SECONDS, migrate, servers, stop
-from tests.chaos.test_notes import add_machine_with_address, leave_running, migrate_offline
-from tests.chaos.test_overlapping_faults import power_on
-from tests.chaos.test_workflows import delete_cluster
-from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM
 from tests.support.ipam import Allocator
 
@@ -29,7 +28,7 @@ from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM, MACHINE
 from captf_controllers.api.owner import Owner
 from captf_controllers.state.descriptions import Description
 from captf_controllers.state.not_found_notes import write_notes
-from captf_runtime.objects import NAMESPACE, SECRET, uid_of
+from captf_runtime.objects import NAMESPACE, SECRET
 
 
 def disturb(fleet: Fleet, ref: ObjectRef, event: str) -> None:
@@ -47,14 +46,6 @@ def retain(fleet: Fleet, ref: ObjectRef) -> None:
     actions.set_deletion_policy(fleet.env, ref, "Retain")
     fleet.delete_machine(ref)
     fleet.wait_for("the state is retained", lambda: not fleet.env.peek(MACHINE, ref.name), 300)
-
-
-def destroy_retained(fleet: Fleet, ref: ObjectRef, folder: Path) -> None:
-    env = fleet.env
-    captf = CommandLine(env, env.server.kubeconfig(folder / "config"))
-    result = captf.run("state", "destroy", *ref, "--yes", "--skip-nodes")
-    assert result.code == 0, result.text
-    env.cloud.requested_deletions.add(uid_of(env.get(*ref)))
 
 
 @pytest.mark.parametrize(

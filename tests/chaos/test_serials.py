@@ -11,25 +11,11 @@ from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, NAME_IN_DOUBT, POOL_REF, ObjectRef
 from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, WITH_MACS, Fleet
+from tests.chaos.fleet_events import BACKOFF_SECONDS, check, delete_cluster, play, reuse_id_at_once, scale_up
+from tests.chaos.fleet_faults import FAULTS, end_faults, move_while_off, power_off, power_on, resize_pool
+from tests.chaos.host_events import REFRESH_SECONDS, joined_machine, rename, servers
 from tests.chaos.profile import chaos_profile
 from tests.chaos.simulated_module import STRANGER
-from tests.chaos.test_host_maintenance import REFRESH_SECONDS, joined_machine, rename, servers
-from tests.chaos.test_overlapping_faults import (
-    FAULTS,
-    end_faults,
-    move_while_off,
-    power_off,
-    power_on,
-    resize_pool,
-)
-from tests.chaos.test_workflows import (
-    BACKOFF_SECONDS,
-    check,
-    delete_cluster,
-    play,
-    reuse_id_at_once,
-    scale_up,
-)
 from tests.support.command_line import CommandLine
 
 #: Enough time for two checks and a replacement.

@@ -8,7 +8,7 @@ import pytest
 from tests.e2e.cluster import Cluster, Report, is_true, status
 from tests.e2e.images import Images
 from tests.e2e.slow_apply import until_creating
-from tests.e2e.test_interruptions import manifests
+from tests.e2e.small_cluster import manifests
 
 from captf_controllers.api import names
 from captf_runtime.objects import name_of

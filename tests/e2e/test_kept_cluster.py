@@ -18,9 +18,7 @@ from hack.management import KIND_CLUSTER
 from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, Report, run
 from tests.e2e.control_plane import PASTED_SNAPSHOT_RECIPE, RUNBOOKS, SNAPSHOT_RECIPE, SNAPSHOT_URL
-from tests.e2e.real_cluster import ON_KIND, WORKERS, RealCluster, docker
-from tests.e2e.snapshot_server import SnapshotServer
-from tests.e2e.test_plain_vms import (
+from tests.e2e.plain_vms import (
     containers,
     lose_and_restore_control_plane,
     reader,
@@ -29,6 +27,8 @@ from tests.e2e.test_plain_vms import (
     until_complete,
     vms,
 )
+from tests.e2e.real_cluster import ON_KIND, WORKERS, RealCluster, docker
+from tests.e2e.snapshot_server import SnapshotServer
 from tests.e2e.tutorial import COMMANDS, KUBECONFIG, NAME, Reader
 
 #: The tutorial's fixtures.

@@ -2,28 +2,10 @@
 
 from __future__ import annotations
 
-import re
-
 from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster
-
-#: A missing RBAC permission or an unhandled exception.
-TROUBLE = re.compile(r"\bForbidden\b|\bis forbidden\b|Traceback|\"stack\":")
+from tests.e2e.log_problems import problems_in_logs
 
 
 def test_logs_contain_no_permission_error_or_traceback(management: Cluster, artifacts: Artifacts) -> None:
     assert problems_in_logs(artifacts) == []
-
-
-def problems_in_logs(artifacts: Artifacts) -> list[str]:
-    """Return the lines of the collected logs that show a missing permission or an unhandled exception."""
-    logs = sorted(
-        log for log in artifacts.logs.rglob("*.log") if log.name.partition(".")[0] not in artifacts.earlier
-    )
-    assert logs
-    return [
-        f"{log.relative_to(artifacts.logs)}: {line}"
-        for log in logs
-        for line in log.read_text(errors="replace").splitlines()
-        if TROUBLE.search(line)
-    ]

@@ -9,7 +9,7 @@ import pytest
 from tests.e2e.cluster import Cluster, Report, condition, is_true
 from tests.e2e.images import Images
 from tests.e2e.slow_apply import SLOW_RESOURCE, kill_module, until_creating
-from tests.e2e.test_interruptions import manifests
+from tests.e2e.small_cluster import manifests
 
 from captf_controllers.jobs.views import JobView, view_job
 from captf_runtime.objects import Object, name_of

@@ -18,15 +18,13 @@ from tests.e2e.conftest import (
 )
 from tests.e2e.demo import OURS, Demo
 from tests.e2e.ipam import install_ipam, uninstall_ipam
+from tests.e2e.moves import changes
 from tests.e2e.static_machine import StaticMachine
 from tests.support.paths import REPOSITORY
 
-from captf_controllers.api import labels
 from captf_controllers.jobs.views import view_job
-from captf_runtime.objects import Object, labels_of, name_of
+from captf_runtime.objects import Object, name_of
 
-#: Operations that change infrastructure.
-CHANGES = {"apply", "destroy", "restore"}
 MANIFEST = REPOSITORY / "dist" / "infrastructure-components.yaml"
 KNOWN = "clusterctl.cluster.x-k8s.io"
 #: The patch from the runbook for an object that a move left behind.
@@ -183,13 +181,6 @@ def states_of(demo: Demo) -> dict[str, object]:
     """Return the data of every state Secret by name."""
     found = demo.management.list("secret", demo.namespace, "tfstate=true")
     return {name_of(secret): secret["data"] for secret in found}
-
-
-def changes(cluster: Cluster, namespace: str) -> set[str]:
-    """Return the names of the Jobs that may have changed infrastructure."""
-    return {
-        name_of(job) for job in cluster.list("job", namespace) if labels_of(job).get(labels.OP) in CHANGES
-    }
 
 
 def crd_names(cluster: Cluster) -> list[str]:

@@ -12,7 +12,7 @@ from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, Report, is_true, run
 from tests.e2e.images import Images
 from tests.e2e.slow_apply import SLOW_RESOURCE, until_creating
-from tests.e2e.test_interruptions import SLOW_SECONDS, Site
+from tests.e2e.small_cluster import SLOW_SECONDS, Site
 
 from captf_runtime.objects import name_of
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 import base64
 import re
 import time
-from collections.abc import Iterator
 
 import pytest
 import trustme
@@ -25,6 +24,18 @@ from tests.e2e.control_plane import (
     etcd_members,
     stored_value,
 )
+from tests.e2e.log_problems import problems_in_logs
+from tests.e2e.plain_vms import (
+    containers,
+    has_object,
+    lose_and_restore_control_plane,
+    reader,
+    roll_out_control_plane,
+    snapshots,
+    until_complete,
+    until_written,
+    vms,
+)
 from tests.e2e.real_cluster import (
     CONTROL_PLANE,
     NEW_VERSION,
@@ -35,12 +46,10 @@ from tests.e2e.real_cluster import (
     docker,
     needs_two_versions,
 )
-from tests.e2e.snapshot_server import SnapshotServer, serve_snapshots
-from tests.e2e.test_logs import problems_in_logs
+from tests.e2e.snapshot_server import SnapshotServer
 from tests.e2e.tutorial import (
     COMMANDS,
     KEY,
-    KUBECONFIG,
     NAME,
     NAMESPACE,
     PACKAGE_REPOSITORY,
@@ -49,7 +58,10 @@ from tests.e2e.tutorial import (
     example,
 )
 
-from captf_runtime.objects import labels_of, name_of
+from captf_runtime.objects import labels_of
+
+__all__ = ["reader", "snapshots", "vms"]
+
 
 pytestmark = [
     pytest.mark.real_nodes,
@@ -58,41 +70,6 @@ pytestmark = [
 
 NEW_KEY = f"ssh-ed25519 AAAA{'C' * 64} new"
 ZONE = "topology.kubernetes.io/zone"
-
-
-@pytest.fixture(scope="module")
-def reader(pod_image: str, tmp_path_factory: pytest.TempPathFactory) -> Reader:
-    if "/" not in pod_image:
-        pytest.skip("the modules need a base image in a registry: set REGISTRY, IMAGE_COMMAND or POD_IMAGE")
-    return Reader(tmp_path_factory.mktemp(NAME), pod_image)
-
-
-@pytest.fixture(scope="module")
-def vms(reader: Reader, artifacts: Artifacts, report: Report) -> Iterator[RealCluster]:
-    """Create the tutorial's management cluster and its file."""
-    assert KIND_CLUSTER not in run("kind", "get", "clusters").split(), "run `make management-clean` first"
-    report("build the VM images")
-    reader.prepare()
-    report("captf module init --wrap, and make management")
-    reader.run(COMMANDS.wrap)
-    try:
-        report(reader.create_management_cluster())
-        vms = RealCluster(NAME, KUBECONFIG, found_captf_installed=True, namespace=NAMESPACE)
-        artifacts.follow(vms.management, NAME)
-        reader.create_credentials()
-        reader.write_cluster()
-        yield vms
-    finally:
-        for left in containers():
-            report(docker("logs", "--tail=30", left))
-            docker("rm", "--force", "--volumes", left)
-        reader.remove_leftovers()
-
-
-@pytest.fixture(scope="module")
-def snapshots(vms: RealCluster) -> Iterator[SnapshotServer]:
-    with serve_snapshots("172.18.0.1") as server:
-        yield server
 
 
 def test_typo_on_the_first_machine_is_corrected_by_an_edit(
@@ -405,65 +382,9 @@ def test_deleted_cluster_leaves_no_vm_or_claim(
     assert KIND_CLUSTER not in run("kind", "get", "clusters").split()
 
 
-def roll_out_control_plane(vms: RealCluster, reader: Reader) -> str:
-    """Apply the file, wait until the only control plane machine is replaced, and return the new one."""
-    (old,) = vms.machines(CONTROL_PLANE)
-    reader.run(COMMANDS.change)
-    vms.management.until("the old Machine is deleted", lambda: old not in vms.machines())
-    until_complete(vms, 2)
-    (new,) = vms.nodes(CONTROL_PLANE)
-    return new
-
-
-def lose_and_restore_control_plane(
-    vms: RealCluster, reader: Reader, snapshots: SnapshotServer, report: Report, name: str
-) -> str:
-    """Take a snapshot, remove the only control plane VM, follow the runbook, and return the snapshot's name.
-
-    `name` distinguishes the objects of several restores.
-    """
-    (lost,) = vms.nodes(CONTROL_PLANE)
-    workers = vms.nodes(WORKERS)
-    # A start of the service would join a run that is still active, whose snapshot is too old.
-    vms.management.until(
-        "the timer uploads a snapshot", lambda: any(lost in file for file in snapshots.files)
-    )
-    until_written(vms, f"before-{name}")
-    docker("exec", lost, "systemctl", "start", "etcd-snapshot")
-    snapshot = max(snapshots.files)
-    until_written(vms, f"after-{name}")
-    report(f"docker rm --force {lost}, and restore {snapshot}")
-    docker("rm", "--force", "--volumes", lost)
-    (reader.folder / snapshot).write_bytes(snapshots.files[snapshot])
-    reader.run(f"kubectl wait cluster {NAME} --for condition=RemoteConnectionProbe=False --timeout 5m")
-    restore = RUNBOOKS["restore-snapshot"].rstrip()
-    report(reader.run(f'"$CHECKOUT"/{restore} --yes', cluster=NAME, snapshot=snapshot))
-
-    until_complete(vms, 2)
-    noted = vms.management.list("ipaddressclaim", NAMESPACE, "captf.io/not-found")
-    assert any(lost in name_of(claim) for claim in noted)
-    assert vms.nodes(WORKERS) == workers
-    assert has_object(vms, f"before-{name}")
-    assert not has_object(vms, f"after-{name}")
-    return snapshot
-
-
 def until_left_etcd(vms: RealCluster, node: str) -> None:
     log = ("exec", node, "cat", "/var/log/cloud-init-output.log")
     vms.management.until(f"{node} has left etcd", lambda: "has left etcd" in docker(*log))
-
-
-def until_written(vms: RealCluster, name: str) -> None:
-    manifest = f"{{apiVersion: v1, kind: ConfigMap, metadata: {{name: {name}}}}}"
-    apply = ("apply", "--server-side", "--request-timeout=10s", "--filename=-")
-    vms.workload.until("a write is accepted", lambda: vms.workload.kubectl(*apply, stdin=f"---\n{manifest}"))
-
-
-def has_object(vms: RealCluster, name: str) -> bool:
-    listed = vms.workload.until(
-        "the ConfigMaps are listed", lambda: vms.workload.list("configmap", "default")
-    )
-    return name in map(name_of, listed)
 
 
 def address_of(vms: RealCluster, node: str) -> str:
@@ -473,23 +394,6 @@ def address_of(vms: RealCluster, node: str) -> str:
 
 def authorized_keys(node: str) -> list[str]:
     return docker("exec", "--user=captf", node, "sh", "-c", "cat ~/.ssh/authorized_keys").splitlines()
-
-
-def until_complete(vms: RealCluster, machines: int, version: str = OLD_VERSION) -> None:
-    """Wait for all Nodes, and check that the VMs, the Nodes and the claimed addresses correspond."""
-    vms.until_running("", machines, version)
-    assert containers() == vms.nodes() == set(vms.machines())
-    claimed = {
-        address["spec"]["address"]: address["spec"]["claimRef"]["name"]
-        for address in vms.management.list("ipaddresses.ipam.cluster.x-k8s.io", NAMESPACE)
-    }
-    # The note of a VM that a scenario has removed by hand keeps its address.
-    noted = vms.management.list("ipaddressclaim", NAMESPACE, "captf.io/not-found")
-    assert len(claimed) == machines + len(noted)
-    for node in vms.workload.until("the Nodes are listed", lambda: vms.workload.list("node")):
-        (address,) = [item["address"] for item in status(node)["addresses"] if item["type"] == "InternalIP"]
-        assert name_of(node) in claimed[address]
-        assert node["spec"]["providerID"] == f"captf://{name_of(node)}"
 
 
 def until_failover(vms: RealCluster, failed: str, report: Report) -> None:
@@ -513,9 +417,3 @@ def holder_among(vms: RealCluster, nodes: set[str]) -> str:
 
 def has_virtual_ip(node: str) -> bool:
     return bool(docker("exec", node, "ip", "-oneline", "address", "show", "to", VIRTUAL_IP))
-
-
-def containers() -> set[str]:
-    return set(
-        docker("ps", "--all", f"--filter=label=captf_io_cluster={NAME}", "--format={{.Names}}").split()
-    )

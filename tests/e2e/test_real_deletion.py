@@ -10,9 +10,9 @@ import pytest
 from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import STEP_TIMEOUT, Report, run
 from tests.e2e.conftest import KEEP
+from tests.e2e.docker_pool import apply_pool
+from tests.e2e.log_problems import problems_in_logs
 from tests.e2e.real_cluster import POOL_MEMBERS, WORKERS, RealCluster, docker
-from tests.e2e.test_logs import problems_in_logs
-from tests.e2e.test_real_nodes import apply_pool
 from tests.support.deletion_preview import CREATED, assert_preview_came_true, workload_objects
 
 from captf_runtime.objects import Object, labels_of

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 from tests.e2e.cluster import Report, condition, is_true, status
+from tests.e2e.docker_pool import apply_pool
 from tests.e2e.real_cluster import (
     CONTROL_PLANE,
     NEW_VERSION,
@@ -359,20 +360,6 @@ def coredns_version() -> str:
     images = docker(*kubeadm, "config", "images", "list", f"--kubernetes-version={NEW_VERSION}").split()
     (version,) = [image.rpartition(":")[2] for image in images if "/coredns:" in image]
     return version
-
-
-def apply_pool(real: RealCluster, replicas: int) -> None:
-    """Create the pool of the flavor docker-machinepool, or scale it if it exists."""
-    objects = [obj for obj in real.generate("docker-machinepool") if belongs_to_pool(obj)]
-    (pool,) = [obj for obj in objects if obj["kind"] == "MachinePool"]
-    pool["spec"]["replicas"] = replicas
-    pool["spec"]["template"]["spec"]["version"] = NEW_VERSION
-    real.management.apply(json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
-
-
-def belongs_to_pool(obj: Object) -> bool:
-    """Return whether an object of a pool flavor belongs to the pool, and not to the cluster or its control plane."""
-    return name_of(obj).endswith(("-workers", "-pool"))
 
 
 def storage_workers(real: RealCluster) -> list[Object]:

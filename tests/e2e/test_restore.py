@@ -9,7 +9,7 @@ from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, Report, condition, is_true
 from tests.e2e.conftest import make_namespace
 from tests.e2e.images import Images
-from tests.e2e.test_interruptions import Site
+from tests.e2e.small_cluster import Site
 
 from captf_controllers.jobs.views import view_job
 from captf_runtime.objects import Object, name_of

@@ -9,11 +9,11 @@ from collections.abc import Callable
 from datetime import UTC, datetime
 
 import pytest
-from tests.e2e.cluster import Cluster, Report, is_true, run
+from tests.e2e.cluster import Cluster, Report, run
 from tests.e2e.conftest import install
+from tests.e2e.moves import changes, until_movable
 from tests.e2e.real_cluster import CONTROL_PLANE, WORKERS, RealCluster
 from tests.e2e.repository import Repository
-from tests.e2e.test_move import changes
 
 from captf_controllers.api.names import applied_inputs_secret, durable_inputs_secret
 from captf_controllers.ledger.encoding import decode_inputs
@@ -83,14 +83,3 @@ def move(real: RealCluster, source: Cluster, target: Cluster) -> None:
     source.clusterctl("move", f"--namespace={real.name}", f"--to-kubeconfig={target.kubeconfig}")
     real.management = target
     real.until_running("", machines)
-
-
-def until_movable(real: RealCluster, source: Cluster, *targets: Cluster) -> None:
-    """Wait until the providers run in these clusters, and `clusterctl move` accepts the Cluster."""
-    for cluster in (source, *targets):
-        selector = "--selector=cluster.x-k8s.io/provider"
-        cluster.kubectl("wait", "deployments", "-A", selector, "--for=condition=Available", "--timeout=9m")
-    source.until(
-        "the control plane is initialized",
-        lambda: is_true(source.get("cluster", real.namespace, real.name), "ControlPlaneInitialized"),
-    )

@@ -14,10 +14,9 @@ from hack.management import KIND_CLUSTER
 from tests.e2e.artifacts import Artifacts
 from tests.e2e.cluster import Cluster, CommandFailed, Report, is_true, run
 from tests.e2e.control_plane import api_server_flag
+from tests.e2e.moves import changes, until_movable
+from tests.e2e.plain_vms import containers, reader, roll_out_control_plane, until_complete, vms
 from tests.e2e.real_cluster import CONTROL_PLANE, ON_KIND, WORKERS, RealCluster, docker
-from tests.e2e.test_move import changes
-from tests.e2e.test_plain_vms import containers, reader, roll_out_control_plane, until_complete, vms
-from tests.e2e.test_self_hosted import until_movable
 from tests.e2e.tutorial import COMMANDS, KUBECONFIG, NAME, NAMESPACE, Reader, example
 from tests.support.paths import REPOSITORY
 from tests.support.runbooks import runbooks_of

@@ -11,7 +11,7 @@ from tests.e2e.cluster import Cluster, CommandFailed, Report, is_true
 from tests.e2e.conftest import KEEP, make_namespace, stop_managers, uninstall
 from tests.e2e.images import Images
 from tests.e2e.simulated_nodes import E2E_LABEL
-from tests.e2e.test_interruptions import Site
+from tests.e2e.small_cluster import Site
 
 from captf_runtime.objects import is_deleting, labels_of, name_of, namespace_of
 

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 import pytest
 from tests.libvirt.checks import check_drift
-from tests.libvirt.test_shipped_modules import create, pytestmark, tenant
+from tests.libvirt.shipped_modules import create, needs_provider, tenant
 from tests.support.libvirt_host import Host, remote_uris
 from tests.system.tenant import Tenant, Workload
 
@@ -18,7 +18,8 @@ from captf_controllers.api.annotations import REFRESH_REQUESTED_AT, USE_CURRENT
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_runtime.objects import name_of
 
-__all__ = ["pytestmark", "tenant"]
+__all__ = ["tenant"]
+pytestmark = needs_provider
 
 
 @pytest.fixture

@@ -8,13 +8,13 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
-from tests.libvirt.test_shipped_modules import pytestmark
+from tests.libvirt.shipped_modules import needs_provider
 from tests.support.libvirt_host import Host
 from tests.support.provider_mirror import provider_mirror
 from tests.system.vm_modules.platforms import Machine, Platform
 from tests.system.vm_modules.with_real_provider import *  # noqa: F403
 
-__all__ = ["pytestmark"]
+pytestmark = needs_provider
 
 DOMAIN = "team-a_web"
 

@@ -7,7 +7,7 @@ import subprocess
 import sys
 from pathlib import Path
 
-from tests.integration.docs.test_library import MIRROR, PARTS, chapters
+from tests.integration.docs.library_guide import MIRROR, PARTS, chapters
 from tests.support.paths import REPOSITORY
 
 

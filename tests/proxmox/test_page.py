@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from tests.proxmox.simulator import IMAGE, Simulator
 from tests.system.vm_modules.proxmox_page import RUNBOOKS, Nodes
-from tests.system.vm_modules.test_proxmox_page import (
+from tests.system.vm_modules.proxmox_walkthrough import (
     test_machine_is_destroyed_after_its_local_snippets_are_given_up,
     test_trial_creates_and_destroys_a_vm,
     user,

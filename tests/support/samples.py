@@ -39,3 +39,7 @@ def _wrapped(output: str) -> Iterator[str]:
         else:
             indent = line.removesuffix(content)
             yield from (indent + part for part in wrap(content, WIDTH - len(indent)))
+
+
+#: The name and the text of each sample that a scenario produces.
+Samples = Iterator[tuple[str, str]]

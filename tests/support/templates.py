@@ -29,3 +29,15 @@ def substitute(text: str, variables: dict[str, str]) -> list[Object]:
             r"\$\{(\w+)(?::=([^${}]*))?\}", lambda found: variables.get(found[1], found[2] or found[1]), text
         )
     return list(yaml.safe_load_all(text))
+
+
+def by_kind(name: str) -> dict[str, Object]:
+    return {obj["kind"]: obj for obj in generate(name, {})}
+
+
+def bootstrap_configs(**variables: str) -> tuple[Object, Object]:
+    """Return the bootstrap configurations of the control plane and the workers."""
+    specs = {obj["kind"]: obj.get("spec", {}) for obj in generate("cluster-template-vms.yaml", variables)}
+    return specs["KubeadmControlPlane"]["kubeadmConfigSpec"], specs["KubeadmConfigTemplate"]["template"][
+        "spec"
+    ]

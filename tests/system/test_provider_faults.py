@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from tests.system.hypervisor import PROVIDER, Fault, Hypervisor, write_mirror, write_runtime_without_tls
 from tests.system.installation import Installation
+from tests.system.shell_user import User
 from tests.system.tenant import Tenant, Workload
-from tests.system.test_failed_destroys import User
 
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.localenv import manifests

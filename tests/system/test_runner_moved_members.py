@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from tests.system.test_runner_verification import RETIRED_IMAGE, A, AppliedModule
+from tests.system.applied_module import RETIRED_IMAGE, A, AppliedModule
 
 from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.plan.missing import resource_id

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 from tests.system.hypervisor import write_provider
+from tests.system.pool_image import A, B, PoolImage
 from tests.system.second_plan_features import CHILD, FEATURES, Feature
-from tests.system.test_runner_ended_vms import A, B, PoolImage
 
 from captf_controllers.localenv.environment import find_runtime
 from captf_runtime.testing.programs import require

@@ -3,92 +3,19 @@
 from __future__ import annotations
 
 import json
-import shutil
 from pathlib import Path
-from typing import Any
 
 import pytest
-from tests.support.fake_runtime import RunnerResult
-from tests.system.module_image import ModuleImage
-from tests.system.places import SERVERS, Places, write_mirror
+from tests.system.applied_module import RETIRED_IMAGE, A, AppliedModule, B
+from tests.system.places import SERVERS
 
 from captf_controllers.localenv.environment import find_runtime
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
-from captf_controllers.runner.redaction import credentials_directory
 from captf_runtime.testing.programs import require
-
-A, B = (f'module.role.local_file.server["{name}"]' for name in "ab")
-KUBECONFIG = 'resource "local_file" "kubeconfig" {\n  filename = "kubeconfig"\n  content = "x"\n}'
 
 # A count must be known in a plan, and the ID of a server that will be created is not.
 NEEDS_EXISTING_SERVER = (
     'resource "terraform_data" "dns" { count = try(local_file.server["a"].id, "") == "none" ? 1 : 0 }'
 )
-RETIRED_IMAGE = (
-    'data "terraform_remote_state" "image" {\n  backend = "local"\n  config = { path = "retired" }\n}'
-)
-
-
-class AppliedModule(ModuleImage):
-    """A module that has created the servers `a` and `b` in the account `prod`, and a file on the Job's disk.
-
-    With `original`, the state and the servers are copied from that module instead of being applied again.
-    """
-
-    def __init__(
-        self,
-        folder: Path,
-        binary: Path,
-        original: AppliedModule | None = None,
-        role: str = "cluster",
-        extra: str = "",
-    ) -> None:
-        (folder / "captf").mkdir()
-        super().__init__(folder / "captf", role, runtime=binary)
-        self.cloud = Places(folder / "cloud")
-        self.cloud.write_runtime(self.runtime, binary)
-        write_mirror(self.directory / "providers")
-        (self.module / "servers.tf").write_text(SERVERS)
-        (self.module / "kubeconfig.tf").write_text(KUBECONFIG)
-        (self.module / "extra.tf").write_text(extra)
-        self.configure(servers=["a", "b"])
-        self.verified = ""
-        self.use_key("prod:key-1")
-        if original:
-            shutil.copy(original.state_file, self.state_file)
-            shutil.copytree(original.cloud.folder, self.cloud.folder)
-            self.verified = original.verified
-            return
-        applied = self.verify("apply", allowMissing=True)
-        assert applied.steps == [("init", 0), ("apply", 0)]
-        self.verified = applied.result["verification"]["credentials"]
-
-    def use_key(self, key: str) -> None:
-        credentials_directory(self.config).mkdir(parents=True, exist_ok=True)
-        (credentials_directory(self.config) / "DEMO_TOKEN").write_text(key)
-        self.environ["DEMO_TOKEN"] = key
-
-    def resources(self) -> dict[tuple[str, str, str | None], Any]:
-        """Return the attributes of each instance in the state, by type, name and key. Numbers keep their text."""
-        state = json.loads(self.state_file.read_bytes(), parse_float=str)
-        return {
-            (resource["type"], resource["name"], instance.get("index_key")): instance["attributes"]
-            for resource in state["resources"]
-            for instance in resource["instances"]
-        }
-
-    def verify(self, op: str, *flags: str, **request: Any) -> RunnerResult:
-        request = {"salt": "s", "credentials": self.verified, **request}
-        (self.config / REQUEST_FILE).write_text(json.dumps(request))
-        return self.run(op, *flags)
-
-    def blocked(self, op: str, *flags: str, **request: Any) -> RunnerResult:
-        """Run an operation that must stop without changing the state or the cloud."""
-        before = self.state_file.read_bytes(), self.cloud.servers()
-        ran = self.verify(op, *flags, **request)
-        assert (ran.exit, ran.error["kind"], ran.result["verification"]["blocked"]) == (1, "blocked", True)
-        assert (self.state_file.read_bytes(), self.cloud.servers()) == before
-        return ran
 
 
 @pytest.fixture(scope="module")

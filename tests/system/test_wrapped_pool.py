@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 from tests.support.modules import captf_module, write_files
 from tests.system.conftest import MEMBER_POOL
+from tests.system.pool_members import create_pool, drain, members
 from tests.system.tenant import Tenant
-from tests.system.test_pool_failures import create_pool, drain, members
 
 from captf_controllers.api.kinds import MACHINE_POOL
 from captf_controllers.authoring.building.contents import copy_module

@@ -13,10 +13,10 @@ from typing import Any
 import click
 import msgspec
 import pytest
+from tests.support.admission_reviews import DELETING, violations_of, workload
 from tests.support.state_secrets import SUFFIX, payload, state_secrets
-from tests.unit.contract.test_outputs import CLUSTER, POOL, RUNNING, outputs
-from tests.unit.contract.test_variables import config_map, merged, ref, rejected
-from tests.unit.webhooks.test_rules import DELETING, violations_of, workload
+from tests.unit.contract.sample_outputs import CLUSTER, POOL, RUNNING, outputs
+from tests.unit.contract.variable_sources import config_map, merged, ref, rejected
 
 from captf_controllers.api import names
 from captf_controllers.api.canonical import MAX_INDENTED_BYTES, JsonError, indented, measure, parse

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from tests.support.deletion_case import arguments_of
 from tests.support.environment import IMAGE, TEAM, Harness
+from tests.support.plan_approval import PLAN, approve, only_plan, plans
 
 from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_PLAN
@@ -14,7 +15,6 @@ from captf_runtime.objects import Object, annotations_of, labels_of, name_of
 from captf_runtime.testing.faults import Match, error
 
 KIND, NAME = "TerraformCluster", "prod"
-PLAN = {"hash": "p2:" + "1" * 64, "replace": 1, "resources": ["module.role.terraform_data.network (replace)"]}
 OTHER = {**PLAN, "hash": "p2:" + "2" * 64, "delete": 1}
 
 
@@ -24,28 +24,11 @@ def harness(harness: Harness) -> Harness:
     return harness
 
 
-def plans(harness: Harness) -> list[Object]:
-    return harness.client.list(TERRAFORM_PLAN, TEAM).items
-
-
-def only_plan(harness: Harness, phase: str) -> Object:
-    found = [plan for plan in plans(harness) if labels_of(plan)["captf.io/plan-phase"] == phase]
-    assert len(found) == 1, [
-        (name_of(plan), labels_of(plan)["captf.io/plan-phase"]) for plan in plans(harness)
-    ]
-    assert found[0]["status"]["phase"] == phase
-    return found[0]
-
-
 def change(harness: Harness, image: str = "example.com/modules/x:v2") -> Object:
     """Change the image in the spec, and return the Job that this starts."""
     harness.patch(KIND, NAME, {"spec": {"source": {"image": image}}})
     harness.settle(KIND, NAME)
     return harness.running_job(NAME)
-
-
-def approve(harness: Harness, plan: Object, who: str = "alice") -> None:
-    harness.client.patch(TERRAFORM_PLAN, name_of(plan), {"spec": {"approved": True, "approvedBy": who}}, TEAM)
 
 
 def create_with_old_hash_format(harness: Harness, plan: Object) -> None:

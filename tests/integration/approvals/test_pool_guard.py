@@ -6,12 +6,13 @@ import base64
 import json
 
 import pytest
+from tests.integration.approvals.pool_plans import export, phase, plans
 from tests.support.deletion_case import arguments_of
-from tests.support.environment import OUTPUTS, TEAM, Harness, Outcome
+from tests.support.environment import TEAM, Harness, Outcome
 
 from captf_controllers.api.hashes import exports_hash
 from captf_controllers.api.kinds import MACHINE_POOL, TERRAFORM_PLAN
-from captf_runtime.objects import JOB, SECRET, Object, annotations_of, labels_of, name_of
+from captf_runtime.objects import JOB, SECRET, Object, annotations_of, name_of
 
 KIND, NAME = "TerraformMachinePool", "workers"
 PLAN = {"hash": "p2:" + "1" * 64, "replace": 1, "resources": ["module.role.terraform_data.group (replace)"]}
@@ -21,12 +22,6 @@ PLAN = {"hash": "p2:" + "1" * 64, "replace": 1, "resources": ["module.role.terra
 def harness(harness: Harness) -> Harness:
     harness.cached_setup(f"{KIND} {NAME} provisioned", lambda: harness.provisioned(KIND, NAME))
     return harness
-
-
-def export(harness: Harness, network: str) -> None:
-    """Set the network ID that the cluster exports."""
-    outputs = {**OUTPUTS["TerraformCluster"], "exports": {"network_id": network}}
-    harness.write_state("TerraformCluster", "prod", outputs=outputs)
 
 
 def guarded(harness: Harness) -> Object:
@@ -45,14 +40,6 @@ def blocked(harness: Harness) -> Object:
     (plan,) = plans(harness)
     assert (plan["spec"]["reason"], phase(plan)) == ("ExportsChange", "Pending")
     return plan
-
-
-def plans(harness: Harness) -> list[Object]:
-    return harness.client.list(TERRAFORM_PLAN, TEAM).items
-
-
-def phase(plan: Object) -> str:
-    return labels_of(plan)["captf.io/plan-phase"]
 
 
 def test_approved_change_is_applied_and_its_plan_becomes_applied(harness: Harness) -> None:

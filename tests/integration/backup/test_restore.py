@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 import yaml
+from tests.integration.backup.claims import M1, add_claim
 from tests.support.backup_site import Site, essentials, items_of
 from tests.support.deletion_case import Case
 from tests.support.environment import IDENTITY, OPERATOR, TEAM
@@ -37,7 +38,6 @@ from captf_runtime.testing.faults import Match
 pytestmark = pytest.mark.real_apiserver
 
 SAMPLE = Path(__file__).with_name("format-1.json")
-M1 = ("TerraformMachine", "m1")
 STATE = names.state_secret(names.state_suffix(TEAM, *M1))
 
 
@@ -131,11 +131,6 @@ def test_cluster_stays_paused_until_a_user_who_may_patch_the_status_repeats_the_
     site.restore()
     assert harness.client.get(MACHINE, "m1", TEAM)["status"] == {"nodeRef": {"name": "m1"}}
     assert not site.is_paused
-
-
-def add_claim(site: Site) -> None:
-    metadata = {"name": "m1-0", "labels": {labels.OWNER_UID: uid_of(site.harness.get(*M1))}}
-    site.harness.create(IP_ADDRESS_CLAIM, {"metadata": metadata, "spec": {"clusterName": "prod"}}, TEAM)
 
 
 def test_claim_is_paused_until_the_end_and_belongs_to_the_new_machine(site: Site) -> None:

@@ -8,8 +8,7 @@ from collections.abc import Iterable
 from typing import Any
 
 import pytest
-from tests.integration.cli.test_classification import check_failed
-from tests.integration.cli.test_why import inspect
+from tests.integration.cli.checks import check_failed, inspect
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM

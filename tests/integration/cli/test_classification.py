@@ -8,13 +8,12 @@ from typing import Any
 
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
-from tests.integration.cli.test_why_health import start_check
-from tests.integration.reconcile import test_golden_reconciles as golden
-from tests.integration.reconcile.test_unhealthy_nodes import TERMINATED, report_node
-from tests.support import situations
+from tests.integration.cli.checks import check_failed, start_check
+from tests.support import known_situations, situations
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import OUTPUTS, TEAM, Harness
+from tests.support.node_reports import TERMINATED, report_node
 from tests.support.situations import Situation
 from tests.support.steps import do
 
@@ -27,12 +26,6 @@ from captf_runtime.objects import LEASE, NAMESPACE, format_micro_time, parse_tim
 from captf_runtime.testing.faults import Match, error, forbidden
 
 SYSTEM = "captf-system"
-
-
-def check_failed(case: Case) -> None:
-    case.provision()
-    start_check(case, "drift")
-    case.end("failed", tail="Error: the host is unreachable")
 
 
 def check_repeated(case: Case) -> None:
@@ -98,8 +91,8 @@ def why_cluster(captf: CommandLine, case: Case) -> Any:
 
 GOLDEN = [
     (kind, situation)
-    for kind, own in golden.OF_ONE_KIND.items()
-    for situation in dict.fromkeys((*golden.OF_EVERY_KIND, *own))
+    for kind, own in known_situations.OF_ONE_KIND.items()
+    for situation in dict.fromkeys((*known_situations.OF_EVERY_KIND, *own))
 ]
 #: The state and the reason that each further situation must have.
 OUTAGES = {

@@ -7,9 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
-from tests.integration.cli.test_state_destroy import assert_rejected, finish_destroy, retain
-from tests.integration.reconcile import test_addresses
-from tests.support import cluster_backup
+from tests.integration.cli.retained_states import assert_rejected, finish_destroy, retain
+from tests.support import addressed_machine, cluster_backup
 from tests.support.cluster_backup import Backup, RestoreOptions, Tool
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case, CaseNamedProd
@@ -193,17 +192,17 @@ def test_address_is_reserved_until_the_state_is_destroyed(
 ) -> None:
     case = machine_case
     ipam = Allocator(case.harness.client, TEAM, "nodes", ["10.0.0.10", "10.0.0.11"], gateway="10.0.0.1")
-    test_addresses.provision(case, ipam)
+    addressed_machine.provision(case, ipam)
     write_vm_state(case)
     restore_without_object(case, tool)
     case.advance(GRACE)
     case.harness.step()
     ipam.step()
-    assert (len(alerts(case.harness)), ipam.allocated()) == (1, test_addresses.RESERVED)
+    assert (len(alerts(case.harness)), ipam.allocated()) == (1, addressed_machine.RESERVED)
 
     destroy_as_printed(captf, case)
     ipam.step()
-    assert ipam.allocated() == test_addresses.RESERVED
+    assert ipam.allocated() == addressed_machine.RESERVED
     finish_destroy(case)
     ipam.step()
     assert ipam.allocated() == {}

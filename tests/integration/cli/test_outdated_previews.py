@@ -10,12 +10,12 @@ from collections.abc import Callable
 from types import ModuleType
 
 import pytest
-from tests.integration.cli.test_state_destroy import OtherMachine, destroy, retain, retained_vm
-from tests.integration.deletion.test_retain_in_terminating_namespace import OTHER, delete_namespace
+from tests.integration.cli.retained_states import OtherMachine, destroy, retain, retained_vm
 from tests.support import situations, state_secrets
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
+from tests.support.lost_owners import OTHER, delete_namespace
 from tests.support.steps import do
 from tests.support.vm_states import VM, vm_state, write_vm_state
 

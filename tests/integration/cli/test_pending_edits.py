@@ -6,13 +6,13 @@ import json
 from pathlib import Path
 
 import pytest
-from tests.integration.cli.test_state_edits import edit, grow_state, store_edit
-from tests.integration.reconcile.test_pool_capacity import with_stuck_member
+from tests.integration.cli.state_edits import edit, grow_state, store_edit
 from tests.support import situations
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case, arguments_of
 from tests.support.environment import TEAM
 from tests.support.pool_machines import NAME, POOL
+from tests.support.stuck_member import with_stuck_member
 
 from captf_controllers.api import annotations as keys
 from captf_runtime.objects import NAMESPACE

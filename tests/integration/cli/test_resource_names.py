@@ -6,11 +6,11 @@ import json
 import subprocess
 
 import pytest
-from tests.integration.deletion.test_retain_in_terminating_namespace import OTHER, delete_namespace
 from tests.support import state_secrets
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
+from tests.support.lost_owners import OTHER, delete_namespace
 from tests.support.situations import DELETIONS, LIVE, Situation
 from tests.support.vm_states import USER_DATA, VM, VOLUME, vm_state, write_vm_state
 

@@ -6,37 +6,14 @@ import json
 from pathlib import Path
 
 import pytest
+from tests.integration.cli.state_edits import edit, grow_state, store_edit
 from tests.support import situations, state_secrets
-from tests.support.command_line import CommandLine, CommandResult
+from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case, arguments_of, image_of
 from tests.support.environment import TEAM
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.state.parsing import MAX_OUTPUTS
-from captf_runtime.objects import is_deleting
-
-
-def edit(captf: CommandLine, case: Case, verb: str = "rm", address: str = "x.r0") -> CommandResult:
-    case.advance(1)
-    return captf.run("state", verb, f"{case.kind}/{case.name}", address, "--yes", "--no-wait")
-
-
-def store_edit(case: Case) -> None:
-    """Finish the Job that stores the edit. A destroy fails after it has stored it."""
-    case.settle()
-    if is_deleting(case.object):
-        assert not case.jobs("restore")
-        case.harness.finish_job(
-            case.job("destroy"), "failed", steps=("init", "state-push", "state-list", "plan")
-        )
-    else:
-        case.harness.finish_job(case.job("restore"))
-    case.advance(1)
-    case.settle()
-
-
-def grow_state(case: Case) -> None:
-    case.harness.write_state(case.kind, case.name, cluster=case.cluster, resources=2)
 
 
 def test_rm_backs_up_the_state_and_ends_the_backoff_once(captf: CommandLine, case: Case) -> None:

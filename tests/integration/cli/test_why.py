@@ -6,6 +6,7 @@ import re
 from typing import Any
 
 import pytest
+from tests.integration.cli.checks import inspect
 from tests.support import situations
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import KINDS, Case, arguments_of
@@ -19,7 +20,6 @@ from captf_controllers.api import reasons
 from captf_controllers.api.annotations import RETRY_REQUESTED_AT
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_PLAN
 from captf_controllers.cli.captf import why as why_command
-from captf_controllers.cli.connection import connect
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.findings import next_step
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start
@@ -31,12 +31,6 @@ from captf_runtime.testing.faults import Match, forbidden
 OWN_CODES = set(
     re.findall(r"[A-Z]\w+", why_command.help.partition("condition reason, or one of")[2].partition(".")[0])
 )
-
-
-def inspect(captf: CommandLine, case: Case) -> Inspection:
-    """Inspect the object in the same way as the command."""
-    with connect(str(captf.kubeconfig), "", TEAM, case.harness.clock) as connection:
-        return Inspection(connection, case.object)
 
 
 def first(captf: CommandLine, case: Case) -> dict[str, Any]:

@@ -3,16 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from tests.integration.cli.test_why_machines import DELETE, add_joined
-from tests.integration.reconcile.test_unhealthy_nodes import (
-    KIND,
-    NODE,
-    TERMINATED,
-    condition,
-    set_owner_status,
-)
+from tests.integration.cli.machines import DELETE, add_joined
 from tests.support.command_line import CommandLine
 from tests.support.environment import OUTPUTS, TEAM, Harness
+from tests.support.node_reports import KIND, NODE, TERMINATED, condition, set_owner_status
 from tests.support.paths import REPOSITORY
 
 from captf_controllers.api.kinds import MACHINE

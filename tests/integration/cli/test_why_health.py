@@ -3,18 +3,13 @@
 from __future__ import annotations
 
 import pytest
+from tests.integration.cli.checks import start_check
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
 
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_runtime.objects import name_of
-
-
-def start_check(case: Case, op: str) -> None:
-    case.advance(1)
-    case.annotate(**{f"{op}_requested_at": str(case.harness.clock.now())})
-    case.settle()
 
 
 def test_health_stays_unverified_while_a_failed_check_is_repeated(

@@ -2,50 +2,24 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
-from tests.integration.reconcile.test_unhealthy_nodes import KIND, NODE, condition, set_owner_status
+from tests.integration.cli.machines import BOOTING, DELETE, add_joined, add_machine, findings, finish
 from tests.support.command_line import CommandLine
-from tests.support.environment import OUTPUTS, TEAM, Harness
+from tests.support.environment import TEAM, Harness
+from tests.support.node_reports import KIND, NODE, condition, set_owner_status
 
 from captf_controllers.api.kinds import CLUSTER, MACHINE
-from captf_controllers.api.labels import CLUSTER_NAME, CONTROL_PLANE
 from captf_runtime.objects import Object, format_time
 from captf_runtime.testing.faults import Action, Match, error, forbidden
 
-BOOTING = {"phase": "Provisioned"}
 INITIALIZED = {"initialization": {"controlPlaneInitialized": True}}
 OUTDATED = {"conditions": [condition("UpToDate", "False", "NotUpToDate")]}
 LEFT_ETCD = condition("EtcdMemberHealthy", "False", "NotHealthy") | {"message": "no etcd member for the Node"}
 HOOK = "pre-terminate.delete.hook.machine.cluster.x-k8s.io/backup"
-DELETE = f"kubectl delete machine.cluster.x-k8s.io -n {TEAM} m1"
-
-
-def findings(captf: CommandLine, target: str = "tfm/m1") -> dict[str, Any]:
-    return {one["code"]: one for one in captf.run("why", target, "-o", "json").json["findings"]}
 
 
 def set_cluster_status(harness: Harness, status: Object) -> None:
     harness.client.patch(CLUSTER, "prod", {"status": status}, TEAM, subresource="status")
-
-
-def add_machine(harness: Harness, name: str, *, control_plane: bool = False) -> None:
-    """Create a machine and start its first apply."""
-    harness.ensure_cluster()
-    harness.add(KIND, name)
-    labels = {CLUSTER_NAME: "prod", CONTROL_PLANE: "" if control_plane else None}
-    harness.client.patch(MACHINE, name, {"metadata": {"labels": labels}}, TEAM)
-    harness.settle(KIND, name)
-
-
-def finish(harness: Harness, name: str, *, error: str = "", **outputs: object) -> None:
-    job = harness.running_job(name)
-    if error:
-        harness.finish_job(job, "failed", tail=error, state=None)
-    else:
-        harness.finish_job(job, state=OUTPUTS[KIND] | {"provider_id": f"captf://{name}"} | outputs)
-    harness.settle(KIND, name)
 
 
 def test_machine_without_a_node_starts_with_the_ssh_command_and_the_console_log(
@@ -186,14 +160,6 @@ def test_cluster_with_an_ip_endpoint_is_explained_after_the_crd_of_machines_was_
     assert answer.code == 0, answer.text
     (note,) = answer.json["notes"]
     assert "is also the endpoint of TerraformCluster first" in note
-
-
-def add_joined(harness: Harness, name: str, *, control_plane: bool) -> None:
-    add_machine(harness, name, control_plane=control_plane)
-    finish(harness, name)
-    set_owner_status(
-        harness, KIND, name, NODE | {"conditions": [condition("NodeReady", "True", "NodeReady")]}
-    )
 
 
 def warns(captf: CommandLine, name: str) -> bool:

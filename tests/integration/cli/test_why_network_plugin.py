@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from tests.integration.cli.test_why_machines import BOOTING, add_machine, findings, finish
-from tests.integration.reconcile.test_unhealthy_nodes import KIND, NODE, condition, set_owner_status
+from tests.integration.cli.machines import BOOTING, add_machine, findings, finish
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM, Harness
+from tests.support.node_reports import KIND, NODE, condition, set_owner_status
 
 from captf_controllers.api.kinds import CLUSTER
 from captf_controllers.cli.why.network_plugin import RESOURCE_SET

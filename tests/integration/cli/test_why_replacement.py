@@ -3,17 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from tests.integration.cli.test_why_machines import DELETE, add_joined, findings
-from tests.integration.reconcile.test_unhealthy_nodes import (
-    KIND,
-    NODE,
-    condition,
-    report_node,
-    set_owner_status,
-)
+from tests.integration.cli.machines import DELETE, add_joined, findings
+from tests.support.class_clusters import DISKS, STARTUP_ONLY, autoscaled, node_check
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM, Harness
-from tests.unit.webhooks.test_data_disk_warnings import DISKS, STARTUP_ONLY, autoscaled, node_check
+from tests.support.node_reports import KIND, NODE, condition, report_node, set_owner_status
 
 from captf_controllers.api.annotations import SKIP_DRAIN, SKIP_REMEDIATION, SKIP_VOLUME_DETACH
 from captf_controllers.api.kinds import (

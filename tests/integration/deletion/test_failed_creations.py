@@ -8,6 +8,7 @@ import pytest
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
+from tests.support.failed_creations import fail_to_create
 from tests.support.vm_states import VM, write_vm_state
 
 from captf_controllers.api.ledger_keys import FAILED_CREATIONS
@@ -15,13 +16,6 @@ from captf_runtime.objects import JOB, POD, annotations_of, format_time, name_of
 from captf_runtime.testing.faults import Match, forbidden
 
 DISK = "module.role.hv_disk.this"
-
-
-def fail_to_create(case: Case, *addresses: str) -> None:
-    case.settle()
-    case.advance(1)
-    case.end("failed", failedCreations=addresses)
-    case.settle()
 
 
 def test_deletion_without_a_state_names_the_failed_creations_of_all_applies(case: Case) -> None:

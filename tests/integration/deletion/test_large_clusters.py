@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from tests.integration.deletion.test_retain_and_adopt import RESTORED_WITHOUT_CLUSTER
-from tests.integration.deletion.test_retain_in_terminating_namespace import OTHER, delete_namespace
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import TEAM, Harness
+from tests.support.lost_owners import OTHER, RESTORED_WITHOUT_CLUSTER, delete_namespace
 from tests.support.steps import run_steps
 
 from captf_controllers.api import labels, names

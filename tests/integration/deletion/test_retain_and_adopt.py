@@ -9,6 +9,7 @@ import pytest
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case, CaseNamedProd, arguments_of, credentials_of, image_of
 from tests.support.environment import DIGEST, OUTPUTS, TEAM, Harness
+from tests.support.lost_owners import RESTORED_WITHOUT_CLUSTER
 from tests.support.owned_objects import (
     MIRROR,
     assert_secrets_unchanged,
@@ -180,12 +181,6 @@ def test_inherited_policy_is_kept_after_the_cluster_is_deleted(
     assert member_case.status["effectiveDeletionPolicy"] == (policy or "Destroy")
 
 
-def drop_owner_of_cluster(case: Case) -> None:
-    """Leave the TerraformCluster as a restore does: with its label, but without an owner reference."""
-    metadata = {"ownerReferences": None, "labels": {labels.CLUSTER_NAME: "prod"}}
-    case.harness.patch("TerraformCluster", "prod", {"metadata": metadata})
-
-
 def add_cluster_with_the_same_label(case: Case) -> None:
     cluster = case.harness.get("TerraformCluster", "prod")
     metadata = {"name": "earlier", "labels": {labels.CLUSTER_NAME: "prod"}}
@@ -195,9 +190,6 @@ def add_cluster_with_the_same_label(case: Case) -> None:
 
 def drop_infrastructure_reference(case: Case) -> None:
     case.harness.client.patch(CLUSTER, "prod", {"spec": {"infrastructureRef": None}}, TEAM)
-
-
-RESTORED_WITHOUT_CLUSTER = Scenario(do.delete_cluster, drop_owner_of_cluster)
 
 
 @pytest.mark.parametrize(

@@ -9,18 +9,12 @@ import pytest
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
 from tests.support.environment import KINDS, TEAM, Crash
+from tests.support.lost_owners import OTHER, delete_namespace
 from tests.support.owned_objects import protected_secrets
 from tests.support.steps import Scenario, delays, do, given, inject, reconcile, run_steps, scenarios
 
 from captf_controllers.cli.rescue import Rescue
 from captf_runtime.objects import NAMESPACE
-
-OTHER = "other"
-
-
-def delete_namespace(case: Case) -> None:
-    case.harness.create(NAMESPACE, {"metadata": {"name": OTHER}})
-    run_steps(case, do.delete_namespace, do.collect_garbage, do.settle)
 
 
 @scenarios(

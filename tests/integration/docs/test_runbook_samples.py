@@ -8,17 +8,17 @@ from __future__ import annotations
 import base64
 import inspect
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.integration.deletion.test_failed_creations import fail_to_create
 from tests.support import situations
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case, CaseNamedProd
 from tests.support.environment import IDENTITY, TEAM, Harness, secret
+from tests.support.failed_creations import fail_to_create
 from tests.support.paths import REPOSITORY
-from tests.support.samples import assert_sample, sample_names
+from tests.support.samples import Samples, assert_sample, sample_names
 from tests.support.steps import do
 from tests.support.vm_states import VM, VOLUME, write_vm_state
 
@@ -30,8 +30,6 @@ DELETION = REPOSITORY / "docs" / "deletion.md"
 APPROVALS = REPOSITORY / "docs" / "clusters.md"
 REJECTED = "Error: authentication failed: 401 Unauthorized"
 
-#: The name and the text of each sample that a scenario produces.
-Samples = Iterator[tuple[str, str]]
 Scenario = Callable[[CommandLine, Case], Samples]
 
 

@@ -5,8 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from tests.integration.images.test_labels import StubRegistry
-from tests.integration.images.test_labels import registry_server as registry_server
+from tests.integration.images.stub_registry import StubRegistry
 from tests.support.environment import TEAM, Harness
 
 from captf_controllers.api.images import CAPACITY_LABEL, NODE_INFO_LABEL

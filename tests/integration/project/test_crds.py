@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from typing import Any
 
 import pytest
+from tests.support.admission_reviews import PLAN
 from tests.support.captf_api import captf_api
-from tests.unit.webhooks.test_rules import PLAN
 
 from captf_controllers.api.kinds import ALL_KINDS, TERRAFORM_CLUSTER
 from captf_runtime.client import Client, Invalid

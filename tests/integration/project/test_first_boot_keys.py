@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from tests.support.first_boot import APT, FAILED, Machine
 from tests.support.modules import write_files
-from tests.unit.project.test_first_boot import APT, FAILED, Machine
 
 pytestmark = pytest.mark.skipif(
     not all(map(shutil.which, ("apt-get", "gpg", "gpg-agent"))), reason="this needs APT and GnuPG"

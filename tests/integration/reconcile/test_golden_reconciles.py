@@ -13,19 +13,18 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Iterator
-from contextlib import suppress
 from functools import cache
 from pathlib import Path
 
-from tests.support import situations
 from tests.support.deletion_case import Case
 from tests.support.environment import KINDS, TEAM, Checkpoint, Harness
+from tests.support.known_situations import (
+    OF_EVERY_KIND,
+    OF_ONE_KIND,
+)
 
-from captf_controllers.api.kinds import TERRAFORM_PLAN
 from captf_controllers.api.reasons import REASONS
-from captf_runtime.client.errors import ApiError
-from captf_runtime.objects import Object, name_of
-from captf_runtime.testing.faults import Match, error
+from captf_runtime.objects import Object
 
 GOLDEN = Path(__file__).with_name("golden")
 #: UIDs and hashes. They change with every unrelated field of the hashed inputs.
@@ -100,68 +99,6 @@ def flatten(path: str, value: object) -> Iterator[tuple[str, str]]:
             yield from flatten(f"{path}[{index}]", item)
     else:
         yield path, json.dumps(value)
-
-
-def vanished_apply(case: Case) -> None:
-    case.add()
-    case.settle()
-    case.lose_apply()
-
-
-def image_not_pulled(case: Case) -> None:
-    case.destroying()
-    case.block_pod()
-    case.settle()
-
-
-def job_refused(case: Case) -> None:
-    situations.deleted(case)
-    fault = case.harness.server.faults.add(Match(resource="jobs", verb="create"), error(403, "Forbidden"))
-    with suppress(ApiError):
-        case.reconcile()
-    fault.remove()
-
-
-def drift_remediated(case: Case) -> None:
-    case.provision(drift={"action": "Remediate"})
-    case.advance(2000)
-    case.settle()
-    case.end(drift={"create": 0, "update": 1, "replace": 0, "delete": 0})
-
-
-def replacement_approved(case: Case) -> None:
-    case.provision()
-    case.spec(source={"image": "example.com/modules/x:v2"})
-    case.settle()
-    case.end("blocked", plan={"hash": "p2:" + "1" * 64, "replace": 1, "resources": ["a.b (replace)"]})
-    case.settle()
-    (plan,) = case.harness.client.list(TERRAFORM_PLAN, TEAM)
-    case.harness.client.patch(TERRAFORM_PLAN, name_of(plan), {"spec": {"approved": True}}, TEAM)
-
-
-#: The kinds share one reconciler. A machine runs every situation, and the other kinds run those that differ.
-OF_EVERY_KIND = (
-    Case.add,
-    vanished_apply,
-    situations.failed_destroy,
-    situations.inputs_lost,
-    image_not_pulled,
-)
-OF_ONE_KIND = {
-    "TerraformCluster": (
-        situations.dependents,
-        situations.left_behind,
-        drift_remediated,
-        replacement_approved,
-    ),
-    "TerraformMachine": (
-        *situations.LIVE.values(),
-        *situations.DELETIONS.values(),
-        situations.paused_deletion,
-        job_refused,
-    ),
-    "TerraformMachinePool": (situations.retained,),
-}
 
 
 @cache

@@ -10,22 +10,13 @@ from tests.chaos.profile import chaos_profile
 from tests.support.environment import Harness
 from tests.support.pool_cloud import NO_CAPACITY, CloudPool, Failure
 from tests.support.pool_machines import NAME, POOL
+from tests.support.stuck_member import ready_pool, with_stuck_member
 
 from captf_controllers.advice.classification import classify
 from captf_controllers.api.annotations import REMEDIATE_MACHINE
 from captf_runtime.objects import Object, annotations_of, is_deleting
 
 FAILURES = get_args(Failure)
-
-
-def ready_pool(harness: Harness, replicas: int, zones: str, failure: Failure = "rejected") -> CloudPool:
-    pool = CloudPool(harness, failure)
-    pool.start(replicas, zones)
-    harness.patch(
-        "TerraformCluster", "prod", {"spec": {"defaults": {"remediation": {"annotateMachine": True}}}}
-    )
-    pool.run_until_ready()
-    return pool
 
 
 @pytest.mark.parametrize("failure", ["rejected", "tainted"])
@@ -170,17 +161,6 @@ def test_instance_that_cannot_be_destroyed_does_not_affect_the_others(harness: H
     pool.protected = set()
     pool.run_until_ready(seconds=300)
     assert (pool.destroyed, dead in pool.servers) == ([removed, stuck], True)
-
-
-def with_stuck_member(harness: Harness) -> tuple[CloudPool, str]:
-    """Return a pool of one member, and a second member whose first destroy has just failed."""
-    pool = ready_pool(harness, 1, "a")
-    (stuck,) = pool.protected = set(pool.servers)
-    pool.delete_machine(stuck)
-    pool.run(6)
-    assert pool.condition()[1].startswith(f"The instance of member {stuck} could not be destroyed")
-    assert pool.condition("InputsApplied")[0] == "True/InputsApplied"
-    return pool, stuck
 
 
 def test_member_that_cannot_be_destroyed_backs_off_and_does_not_stop_a_rollout(harness: Harness) -> None:

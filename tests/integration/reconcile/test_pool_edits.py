@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from tests.support.environment import TEAM, Harness
 from tests.support.pool_cloud import BROKEN_OS, CloudPool
+from tests.support.pool_edits import DATA_DISKS, NEW_OS, REPLICAS, SILENT, start
 from tests.support.pool_machines import MEMBER, NAME, POOL
 
 from captf_controllers.api import annotations as keys
@@ -20,23 +21,8 @@ from captf_controllers.ledger.model import Ledger
 from captf_controllers.pool.module_hashes import attempt_hash
 from captf_runtime.objects import SECRET, annotations_of, is_deleting
 
-REPLICAS = 2
 NEW_IMAGE = {"source": {"image": "example.com/pool:v2"}}
-NEW_OS = {"variables": {"os": "new"}}
-DATA_DISKS = {"variables": {"data_disks_gib": [10]}}
 FROM_SECRET = {"variablesFrom": [{"secretRef": {"name": "platform"}}]}
-SILENT = "Unknown/NodeReadyUnknown"
-
-
-def start(harness: Harness, strategy: str | None = "RollingUpdate", **fields: Any) -> CloudPool:
-    pool = CloudPool(harness)
-    harness.cached_setup("a cluster", harness.ensure_cluster)
-    if "variablesFrom" in fields:
-        metadata = {"name": "platform", "labels": {"captf.io/variables": "true"}}
-        pool.client.create(SECRET, {"metadata": metadata, "stringData": {"password": "first"}}, TEAM)
-    pool.start(REPLICAS, "a", fields=fields | ({"rolloutStrategy": strategy} if strategy else {}))
-    pool.run_until_ready(seconds=1)
-    return pool
 
 
 def roll(pool: CloudPool, ticks: int = 18) -> None:

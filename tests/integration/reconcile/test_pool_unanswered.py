@@ -7,6 +7,7 @@ import re
 import pytest
 from tests.support.environment import TEAM, Harness
 from tests.support.pool_cloud import CloudPool, address
+from tests.support.pool_edits import confirm
 from tests.support.pool_machines import NAME, POOL
 
 from captf_controllers.api import names
@@ -38,13 +39,6 @@ def pool(harness: Harness) -> CloudPool:
     pool.run(3)
     pool.full_zones = set()
     return pool
-
-
-def confirm(pool: CloudPool, member: str, message: str) -> None:
-    job = annotations_of(pool.members()[member])[UNANSWERED_JOB]
-    assert f"{member} --overwrite {CONFIRM_NO_RESOURCES}={job}" in message
-    patch = {"metadata": {"annotations": {CONFIRM_NO_RESOURCES: job}}}
-    pool.harness.client.patch(TERRAFORM_MACHINE_POOL_MACHINE, member, patch, TEAM)
 
 
 def test_member_is_neither_retried_nor_replaced_until_the_confirmation(pool: CloudPool) -> None:

@@ -15,12 +15,10 @@ from tests.chaos import actions, starting_points
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF
 from tests.chaos.fleet import PLAIN_VMS, WITH_MACS, Fleet
-from tests.chaos.test_account_groups import apply_with_key
-from tests.chaos.test_host_maintenance import migrate
-from tests.chaos.test_missed_members import hide_running_member
-from tests.chaos.test_notes import leave_running
-from tests.chaos.test_workflows import check
-from tests.integration.backup.test_restore import add_claim
+from tests.chaos.fleet_events import apply_with_key, check
+from tests.chaos.hidden_vms import hide_running_member, leave_running
+from tests.chaos.host_events import migrate
+from tests.integration.backup.claims import add_claim
 from tests.support import situations
 from tests.support.backup_site import Site
 from tests.support.deletion_case import KINDS, Case

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 import trustme
-from tests.unit.webhooks.test_rules import ALICE, MANAGER, spec
+from tests.support.admission_reviews import ALICE, MANAGER, spec
 
 from captf_controllers.api import kinds
 from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE

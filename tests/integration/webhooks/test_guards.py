@@ -23,10 +23,10 @@ from tests.integration.webhooks.environment import (
     delete_without_options,
     denied,
 )
+from tests.support.admission_reviews import spec
+from tests.support.class_clusters import DISKS, autoscaled
 from tests.support.environment import FOREIGN_FINALIZER as KEEP
 from tests.support.fake_server import documents
-from tests.unit.webhooks.test_data_disk_warnings import DISKS, autoscaled
-from tests.unit.webhooks.test_rules import spec
 
 from captf_controllers.api.annotations import (
     ALLOW_DELETION,

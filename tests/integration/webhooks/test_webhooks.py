@@ -22,10 +22,10 @@ from tests.integration.webhooks.environment import (
     denied,
     kind_named,
 )
+from tests.support.admission_reviews import ALICE, MANAGER, PHASE, PLAN, SHARED, by, review, spec
 from tests.support.captf_api import with_empty_collections
 from tests.support.environment import FOREIGN_FINALIZER as KEEP
 from tests.support.manifests import of_kind, rendered
-from tests.unit.webhooks.test_rules import ALICE, MANAGER, PHASE, PLAN, SHARED, by, review, spec
 
 from captf_controllers.api import kinds
 from captf_controllers.api.annotations import (

@@ -14,12 +14,12 @@ from pathlib import Path
 from typing import Any
 
 from tests.system.module_image import EXAMPLES
-from tests.system.vm_modules.platforms import SCHEMAS, Platform, required_provider
-from tests.system.vm_modules.provider import plain_type
-from tests.system.vm_modules.test_lifecycle import (
+from tests.system.vm_modules.lifecycle import (
     test_vm_gets_its_data_disks_has_no_drift_and_leaves_nothing,
     test_vm_of_the_last_release_has_no_drift_and_is_terminated_once_it_is_deleted,
 )
+from tests.system.vm_modules.platforms import SCHEMAS, Platform, required_provider
+from tests.system.vm_modules.provider import plain_type
 
 from captf_controllers.localenv.environment import find_runtime
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import json
 import math
 from typing import Any
@@ -10,60 +9,12 @@ from typing import Any
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.unit.contract.sample_inputs import CLUSTER, MACHINE, POOL
 
 from captf_controllers.api.canonical import JsonError, canonical, compact, indented, parse
 from captf_controllers.api.hashes import approval_hash, exports_hash, inputs_hash
 
 IMAGE = "registry.example.com/m:v1"
-BOOTSTRAP = base64.b64encode(b"#cloud-config\n").decode()
-
-
-def common(kind: str, name: str) -> dict[str, Any]:
-    return {
-        "captf_contract": "v1alpha1",
-        "captf_cluster": {"name": "prod", "namespace": "team-a"},
-        "captf_object": {"kind": kind, "name": name, "namespace": "team-a"},
-        "captf_tags": {
-            "captf.io/cluster": "prod",
-            "captf.io/namespace": "team-a",
-            "captf.io/kind": kind,
-            "captf.io/name": name,
-            "captf.io/managed-by": "captf",
-            "captf.io/template": "",
-        },
-    }
-
-
-CLUSTER = {
-    **common("TerraformCluster", "prod"),
-    "control_plane_endpoint": None,
-    "kubernetes_version": None,
-    "control_plane_initialized": False,
-    "cluster_network": None,
-}
-MACHINE = {
-    **common("TerraformMachine", "m1"),
-    "captf_cluster_outputs": {"network_id": "net-1", "note": "a<b & c>d"},
-    "machine_name": "m1-x",
-    "bootstrap_data": BOOTSTRAP,
-    "bootstrap_format": "cloud-config",
-    "failure_domain": None,
-    "kubernetes_version": "v1.36.2",
-    "control_plane": False,
-}
-POOL = {
-    **common("TerraformMachinePool", "workers"),
-    "captf_cluster_outputs": {},
-    "machinepool_name": "workers",
-    "replicas": 3,
-    "bootstrap_data": BOOTSTRAP,
-    "bootstrap_format": "cloud-config",
-    "failure_domains": [],
-    "cluster_failure_domains": ["a", "b"],
-    "kubernetes_version": None,
-    "node_labels": {},
-    "autoscaling": {"enabled": False, "min": 0, "max": 0},
-}
 
 
 def test_hashes_are_stable_across_releases() -> None:

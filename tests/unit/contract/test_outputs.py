@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.support.examples import examples
+from tests.unit.contract.sample_outputs import CLUSTER, POOL, RUNNING, outputs
 
 from captf_controllers.api.canonical import compact
 from captf_controllers.api.cluster import Endpoint
@@ -24,13 +25,6 @@ from captf_controllers.contract.outputs import (
 )
 from captf_controllers.state.parsing import Output
 
-RUNNING = {"state": "running", "healthy": True}
-CLUSTER = {
-    "control_plane_endpoint": {"host": "api.example.com", "port": 6443},
-    "failure_domains": [{"name": "b", "control_plane": False, "attributes": {"k": "v"}}, {"name": "a"}],
-    "exports": {"network_id": "net-1"},
-    "health": RUNNING,
-}
 MACHINE = {
     "provider_id": "noop:///ns/m1",
     "addresses": [
@@ -43,22 +37,6 @@ MACHINE = {
     "interruptible": True,
     "health": RUNNING,
 }
-POOL = {
-    "provider_id": "group",
-    "provider_id_list": ["b", "a", "b"],
-    "replicas": 0,
-    "instances": [{"provider_id": "a", "instance_id": "i-1", "state": "running"}, {"provider_id": "b"}],
-    "health": RUNNING,
-}
-
-
-def outputs(values: dict[str, Any]) -> dict[str, Output]:
-    """Return root outputs, omitting null values as Terraform does."""
-    return {
-        name: Output(json.dumps(value).encode(), b'"dynamic"', True)
-        for name, value in values.items()
-        if value is not None
-    }
 
 
 def mapped(kind: str, values: dict[str, Any], **facts: Any) -> OutputsResult:

@@ -6,7 +6,7 @@ import json
 from typing import Any
 
 import pytest
-from tests.unit.api.test_hashes import CLUSTER, MACHINE, POOL
+from tests.unit.contract.sample_inputs import CLUSTER, MACHINE, POOL
 
 from captf_controllers.api.canonical import parse
 from captf_controllers.contract.inputs import CONTRACT_INPUTS, CONTRACT_OUTPUTS

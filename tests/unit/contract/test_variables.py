@@ -9,6 +9,7 @@ import msgspec
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.unit.contract.variable_sources import OPTED_IN, config_map, merged, ref, rejected
 
 from captf_controllers.api.canonical import Number, parse
 from captf_controllers.api.workspace import SourceReference, VariablesSource
@@ -21,19 +22,6 @@ from captf_controllers.contract.variables import (
     source_refs,
     variable_name_problem,
 )
-from captf_controllers.status.gate import Gate
-
-OPTED_IN = {"captf.io/variables": "true"}
-
-
-def config_map(
-    data: dict[str, str], *, binary: dict[str, bytes] | None = None, labels: Any = OPTED_IN
-) -> Any:
-    return {
-        "metadata": {"labels": labels},
-        "data": data,
-        "binaryData": {key: base64.b64encode(value).decode() for key, value in (binary or {}).items()},
-    }
 
 
 def secret(data: dict[str, bytes], labels: Any = OPTED_IN) -> Any:
@@ -41,22 +29,6 @@ def secret(data: dict[str, bytes], labels: Any = OPTED_IN) -> Any:
         "metadata": {"labels": labels},
         "data": {key: base64.b64encode(value).decode() for key, value in data.items()},
     }
-
-
-def ref(kind: str = "ConfigMap", index: int = 0, *, optional: bool = False, json: bool = False) -> SourceRef:
-    return SourceRef(index, kind, f"source-{index}", optional, json)
-
-
-def merged(inline: Any, *sources: tuple[SourceRef, Any], role: Any = "cluster") -> Variables:
-    found = merge_variables(role, inline, sources)
-    assert isinstance(found, Variables)
-    return found
-
-
-def rejected(inline: Any, *sources: tuple[SourceRef, Any], role: Any = "cluster") -> Gate:
-    found = merge_variables(role, inline, sources)
-    assert isinstance(found, Gate)
-    return found
 
 
 @pytest.mark.parametrize("name", ["a", "_", "A-b_9", "machine_name", "captf", "x" * 500])

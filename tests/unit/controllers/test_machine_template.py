@@ -5,9 +5,9 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from tests.support.event_sink import Sink
 from tests.support.job_objects import at
 from tests.support.memory_api import MemoryApi
-from tests.unit.identity.test_credentials import Sink
 
 from captf_controllers.api.kinds import TERRAFORM_MACHINE_TEMPLATE
 from captf_controllers.api.labels import WATCH_FILTER

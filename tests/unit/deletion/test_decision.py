@@ -2,17 +2,17 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, replace
-from typing import Any, cast
+from dataclasses import replace
+from typing import Any
 
 import pytest
+from tests.unit.deletion.situation import FAILED, STARTABLE, Situation, decide
 
 from captf_controllers.advice import messages
 from captf_controllers.api import causes
 from captf_controllers.api.reasons import CRD_DELETED, LEFT_BEHIND, RUNNER_MISMATCH, SIDE_EFFECTS
 from captf_controllers.deletion import decision
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step
-from captf_controllers.deletion.facts import Facts
 from captf_controllers.deletion.waits import Wait
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.observe.evidence import (
@@ -22,10 +22,10 @@ from captf_controllers.observe.evidence import (
     credentials_blocker,
     missing_inputs_blocker,
 )
-from captf_controllers.observe.holds import CheckedState, StateHold
+from captf_controllers.observe.holds import StateHold
 from captf_controllers.observe.previous import FailedJob
 from captf_controllers.observe.side_effects import SideEffect
-from captf_controllers.state.restore import RestoreEvaluation, RestoreRequest
+from captf_controllers.state.restore import RestoreEvaluation
 from captf_controllers.status.conditions import MAX_NOTE_BYTES
 from captf_controllers.status.observation import Observation
 
@@ -39,8 +39,6 @@ MIRROR_FAILED = credentials_blocker(
     Observation("CredentialsMirrored", "False", "MirrorFailed", "a foreign Secret has the name")
 )
 INPUTS_MISSING = missing_inputs_blocker(SUBJECT)
-FAILED = FailedJob("j", "DestroyFailed", "Job j: boom")
-STARTABLE = RestoreEvaluation(RestoreRequest(7, cast(Any, "a backup")))
 
 STATES: dict[str, dict[str, object]] = {
     "none": {},
@@ -62,25 +60,8 @@ ANNOTATIONS: dict[str, dict[str, object]] = {
 }
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class Situation(Facts):
-    """Both inputs of the decision in one value."""
-
-    has_state: bool = False
-    state_hold: StateHold | None = None
-    retained_by: str = ""
-
-    @property
-    def state(self) -> CheckedState:
-        return CheckedState(has_state=self.has_state, hold=self.state_hold, retained_by=self.retained_by)
-
-
 def facts(**changes: Any) -> Situation:
     return Situation(subject=SUBJECT, **changes)
-
-
-def decide(given: Situation) -> Step:
-    return decision.decide(given, given.state)
 
 
 def resolve(given: Situation, *blockers: Blocker) -> Step:

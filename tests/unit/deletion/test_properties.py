@@ -13,7 +13,7 @@ from hypothesis import assume, example, given, settings
 from hypothesis import strategies as st
 from tests.support.examples import examples
 from tests.support.strategies import builds_all
-from tests.unit.deletion.test_decision import FAILED, STARTABLE, Situation, decide
+from tests.unit.deletion.situation import FAILED, STARTABLE, Situation, decide
 
 from captf_controllers.advice.catalog import options_for
 from captf_controllers.advice.recovery import context_of

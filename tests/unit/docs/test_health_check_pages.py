@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.e2e.tutorial import example
 from tests.support.paths import REPOSITORY
-from tests.unit.project.test_vms_class import by_kind
+from tests.support.templates import by_kind
 
 from captf_controllers.api.annotations import SKIP_DRAIN, SKIP_VOLUME_DETACH
 

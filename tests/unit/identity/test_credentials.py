@@ -7,6 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import msgspec
 import pytest
+from tests.support.event_sink import Sink
 from tests.support.memory_api import MemoryApi, stale_write_conflict
 
 from captf_controllers.api import labels, storage_keys
@@ -33,15 +34,6 @@ from captf_runtime.testing.waiting import eventually
 
 OWNER = Owner("TerraformMachine", "team-a", "web", "uid-web")
 MIRROR = "captf-creds-aws"
-
-
-class Sink(list):
-    def emit(self, obj, type, reason, action, note, *, related=None, important=False):
-        self.append((type, reason, note))
-
-    @property
-    def reasons(self):
-        return [reason for _, reason, _ in self]
 
 
 @pytest.fixture

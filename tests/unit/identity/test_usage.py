@@ -5,9 +5,9 @@ from __future__ import annotations
 import base64
 
 import pytest
+from tests.support.event_sink import Sink
 from tests.support.job_objects import at, job_object
 from tests.support.memory_api import MemoryApi
-from tests.unit.identity.test_credentials import Sink
 
 from captf_controllers.api import labels, storage_keys
 from captf_controllers.api.kinds import (

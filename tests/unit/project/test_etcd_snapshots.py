@@ -13,8 +13,8 @@ from pathlib import Path
 
 import pytest
 import yaml
-from tests.unit.project.test_first_boot import INIT_CONFIGURATION, Machine
-from tests.unit.project.test_vms_class import by_kind
+from tests.support.first_boot import INIT_CONFIGURATION, Machine
+from tests.support.templates import by_kind
 
 from captf_runtime.testing.programs import require
 

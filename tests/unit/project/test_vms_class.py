@@ -2,14 +2,7 @@
 
 from __future__ import annotations
 
-from tests.support.templates import generate
-from tests.unit.project.test_vms_flavor import bootstrap_configs
-
-from captf_runtime.objects import Object
-
-
-def by_kind(name: str) -> dict[str, Object]:
-    return {obj["kind"]: obj for obj in generate(name, {})}
+from tests.support.templates import bootstrap_configs, by_kind
 
 
 def test_class_has_the_scripts_and_the_provider_ids_of_the_flavor() -> None:

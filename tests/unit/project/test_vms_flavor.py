@@ -8,22 +8,13 @@ from pathlib import Path
 
 import pytest
 from tests.support.linux_node import require_linux
-from tests.support.templates import generate
+from tests.support.templates import bootstrap_configs, generate
 
 from captf_controllers.authoring.checking.provider_ids import HOST_NAME_PROVIDER_ID
-from captf_runtime.objects import Object
 
 #: A field without a setting must be absent, because server-side apply rejects a null.
 UNSET = "absent"
 ROUTES = "default dev ppp0\n10.0.0.0/16 dev ens19 proto kernel src 10.0.0.5"
-
-
-def bootstrap_configs(**variables: str) -> tuple[Object, Object]:
-    """Return the bootstrap configurations of the control plane and the workers."""
-    specs = {obj["kind"]: obj.get("spec", {}) for obj in generate("cluster-template-vms.yaml", variables)}
-    return specs["KubeadmControlPlane"]["kubeadmConfigSpec"], specs["KubeadmConfigTemplate"]["template"][
-        "spec"
-    ]
 
 
 def boot(folder: Path, address: str, routes: str, **variables: str) -> str:

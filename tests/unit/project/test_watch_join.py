@@ -9,8 +9,8 @@ import subprocess
 from pathlib import Path
 
 import pytest
+from tests.support.first_boot import KUBERNETES, Machine
 from tests.support.paths import REPOSITORY
-from tests.unit.project.test_first_boot import KUBERNETES, Machine
 
 OWN = "https://192.0.2.2"
 OTHER = "https://192.0.2.1"

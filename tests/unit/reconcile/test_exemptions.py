@@ -6,39 +6,12 @@ import json
 from unittest.mock import Mock
 
 import pytest
+from tests.unit.reconcile.annotated_machines import SKIP, machine
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.ledger.data_disks import adds_data_disks
 from captf_controllers.observe.exemptions import HAS_DATA, LOST_NODE_REF, exemption_changes
 from captf_runtime.objects import Object
-
-SKIP = keys.SKIP_REMEDIATION
-PARTS = {
-    "exempt": {SKIP: HAS_DATA},
-    "exempt-after-move": {SKIP: LOST_NODE_REF},
-    "exempt-by-user": {SKIP: ""},
-    "had-node": {keys.HAD_NODE: "true"},
-    "opted-out": {keys.KEEP_DATA: "false"},
-    "user-request": {keys.REMEDIATE_MACHINE: ""},
-    "own-request": {keys.REMEDIATE_MACHINE: "", keys.REMEDIATION_REQUESTED: "the instance is terminated"},
-    "own-request-for-health": {keys.REMEDIATE_MACHINE: "", keys.REMEDIATION_REQUESTED: "InstanceStopped"},
-}
-
-
-def machine(words: list[str]) -> Object:
-    conditions = [
-        {"type": "NodeReady", "status": "True" if "ready" in words else "Unknown"},
-        {"type": "HealthCheckSucceeded", "status": "False" if "failed" in words else "True"},
-    ]
-    metadata = {
-        "labels": {CONTROL_PLANE: ""} if "control-plane" in words else {},
-        "annotations": {key: value for word in words for key, value in PARTS.get(word, {}).items()},
-    }
-    if "terminating" in words:
-        metadata["deletionTimestamp"] = "2026-01-01T00:00:00Z"
-    node = {"nodeRef": {"name": "node"}} if "joined" in words else {}
-    return {"metadata": metadata, "status": {"conditions": conditions, **node}}
 
 
 @pytest.mark.parametrize(

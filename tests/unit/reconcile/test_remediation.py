@@ -5,7 +5,7 @@ from __future__ import annotations
 from unittest.mock import Mock
 
 import pytest
-from tests.unit.reconcile.test_exemptions import machine
+from tests.unit.reconcile.annotated_machines import machine
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import reasons

@@ -3,45 +3,34 @@
 from __future__ import annotations
 
 import base64
-import json
 from dataclasses import replace
-from typing import Any
 
 import pytest
+from tests.unit.runner.plans import (
+    BOX,
+    DISK,
+    JOINS,
+    NEW,
+    OLD,
+    REMOVED,
+    REPLACE,
+    VM,
+    Item,
+    change,
+    forced,
+    plan,
+    verdict,
+)
 
 from captf_controllers.runner.plan.apply_guard import ApplyGuard, Review
 from captf_controllers.runner.plan.ended_vms import Keep
 from captf_controllers.runner.plan.listing import encode_listing, is_approved, listing_hash, listing_of
 from captf_controllers.runner.plan.second_plan import unexpected_changes
-from captf_controllers.runner.plan.summary import Change, Plan, parse_plan
+from captf_controllers.runner.plan.summary import Change
 
-OLD, NEW, REMOVED = "workers-bbbbb", "workers-ccccc", "workers-ddddd"
-VM, DISK, BOX = (f'{block}["{OLD}"]' for block in ("hv_vm.node", "hv_disk.data", "acme_box.node"))
 SEED_VM = f'hv_vm.cloud_init["{OLD}"]'
 SEED = f'libvirt_cloudinit_disk.seed["{OLD}"]'
-REPLACE = "delete,create"
 TOKEN = "#cloud-config\n# token\n"
-Item = dict[str, Any]
-
-
-def change(address: str, actions: str, reason: str = "", **details: Any) -> Item:
-    return {
-        "address": address,
-        "type": address.partition(".")[0],
-        "action_reason": reason,
-        "change": {"actions": actions.split(","), **details},
-    }
-
-
-def forced(address: str, value: str = "new", **details: Any) -> Item:
-    """Return a replacement that the argument `content` forces."""
-    return change(address, REPLACE, replace_paths=[["content"]], after={"content": value}, **details)
-
-
-def plan(*items: Item) -> Plan:
-    outputs = {"provider_id_list": {"actions": ["no-op"], "before": ["hv://100"], "after": ["hv://100"]}}
-    document = {"format_version": "1.2", "resource_changes": items, "output_changes": outputs}
-    return parse_plan(json.dumps(document).encode())
 
 
 def review(keep: Keep, *items: Item, members: tuple[str, ...] = (OLD, NEW)) -> Review:
@@ -49,12 +38,7 @@ def review(keep: Keep, *items: Item, members: tuple[str, ...] = (OLD, NEW)) -> R
     return guard.review(plan(*items))
 
 
-def verdict(found: Review) -> tuple[list[str], list[str]]:
-    return [one.name for one in found.omitted], [one.name for one in found.ended]
-
-
 RUNS = change(VM, "no-op")
-JOINS = change(f'hv_vm.node["{NEW}"]', "create")
 #: The plan, the addresses that are left out, and those that need an approval.
 WITH_MACHINES: dict[str, tuple[list[Item], list[str], list[str]]] = {
     "update of a VM": ([change(VM, "update")], [VM], []),

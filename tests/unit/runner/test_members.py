@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.unit.runner.test_apply_guard import NEW, OLD, REMOVED, REPLACE, VM, Item, change, plan
+from tests.unit.runner.plans import NEW, OLD, REMOVED, REPLACE, VM, Item, change, plan
 
 from captf_controllers.runner.plan.members import is_instance, members_of, provider_ids
 from captf_controllers.runner.plan.summary import Plan

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 
 import pytest
-from tests.unit.runner.test_apply_guard import JOINS, NEW, OLD, VM, Item, change, forced, plan, verdict
+from tests.unit.runner.plans import JOINS, NEW, OLD, VM, Item, change, forced, plan, verdict
 
 from captf_controllers.runner.plan.apply_guard import ApplyGuard, Review
 from captf_controllers.runner.plan.ended_vms import Keep

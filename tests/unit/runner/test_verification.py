@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 from tests.support.fake_runtime import FakeImage
+from tests.unit.runner.verification_inputs import VERIFIED, pod, state
 
 from captf_controllers.authoring.checking.provider_table import PROVIDERS
 from captf_controllers.runner.plan.missing import resource_id
-from captf_controllers.runner.plan.not_found_verification import Step, Verification
+from captf_controllers.runner.plan.not_found_verification import Step
 from captf_controllers.runner.plan.provider_table import KNOWN_VM_TYPES, is_vm
 from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH, Plan, PlanError
@@ -22,38 +23,11 @@ from captf_controllers.runner.plan.verification_request import (
 )
 from captf_controllers.runner.plan.verification_result import verification_result
 
-
-def pod(key: str, *, variable: str = "", **request: Any) -> Verification:
-    return parse_verification(
-        {"salt": "s", **request}, PodCredentials({"KEY": key.encode()}, {"KEY": variable or key}, (), {})
-    )
-
-
-VERIFIED = pod("old").credentials
 ACCEPTED = {
     "salt": "other",
     "credentials": pod("new", salt="other").credentials,
     "providers": ["example/cloud"],
 }
-
-
-def state(addresses: str, missed: str = "", **attributes: str) -> dict[str, Any]:
-    provider = 'provider["example.com/example/cloud"]'
-    resources = [
-        {
-            "mode": "managed",
-            "type": type_,
-            "name": name,
-            "provider": provider,
-            "instances": [{"attributes": attributes}],
-        }
-        for type_, name in (address.split(".") for address in addresses.split())
-    ]
-    return {
-        "version": 4,
-        "resources": resources,
-        "outputs": {"captf_missing": {"value": {"addresses": missed.split()}}},
-    }
 
 
 @pytest.mark.parametrize(

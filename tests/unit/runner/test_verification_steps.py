@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.unit.runner.test_verification import VERIFIED, pod, state
+from tests.unit.runner.verification_inputs import VERIFIED, pod, state
 
 from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.plan.ended_vms import Keep

@@ -3,26 +3,16 @@
 from __future__ import annotations
 
 import pytest
-from tests.unit.webhooks.test_rules import review
-from tests.unit.webhooks.test_vms_class_warnings import cluster, overrides
+from tests.support.admission_reviews import review
+from tests.support.class_clusters import DISKS, autoscaled, cluster, overrides
 
-from captf_controllers.api.annotations import AUTOSCALER_MAX_SIZE, AUTOSCALER_MIN_SIZE, KEEP_DATA
+from captf_controllers.api.annotations import KEEP_DATA
 from captf_controllers.api.kinds import CLUSTER
 from captf_controllers.capi.vms_class import autoscaler_warnings
 from captf_runtime.objects import Object
 
-DISKS = {"data_disks_gib": [100]}
 WORKERS = {"class": "workers"}
 STATEFUL = {"class": "stateful"}
-STARTUP_ONLY = {"checks": {"nodeStartupTimeoutSeconds": 5400}}
-
-
-def node_check(type_: str, status: str, field: str = "unhealthyNodeConditions") -> Object:
-    return {"checks": {field: [{"type": type_, "status": status, "timeoutSeconds": 900}]}}
-
-
-def autoscaled(minimum: str = "1", maximum: str = "5") -> Object:
-    return {"metadata": {"annotations": {AUTOSCALER_MIN_SIZE: minimum, AUTOSCALER_MAX_SIZE: maximum}}}
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.unit.webhooks.test_rules import ALICE, CLUSTER, MANAGER, each_kind, workload
+from tests.support.admission_reviews import ALICE, CLUSTER, MANAGER, each_kind, workload
 
 from captf_controllers.webhooks.configuration import path_of
 from captf_controllers.webhooks.validators import register_all

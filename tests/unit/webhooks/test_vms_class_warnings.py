@@ -2,42 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-
 import pytest
+from tests.support.class_clusters import cluster, overrides
 
 from captf_controllers.capi.vms_class import cluster_warnings
 from captf_runtime.objects import Object
 
 POOL = [{"name": "nodes"}]
 DUAL_STACK = ["10.244.0.0/16", "fd00::/56"]
-
-
-def variables(**values: object) -> list[Object]:
-    return [{"name": name, "value": value} for name, value in values.items()]
-
-
-def overrides(**values: object) -> Object:
-    return {"variables": {"overrides": variables(**values)}}
-
-
-def cluster(
-    name: str = "prod",
-    *,
-    pods: Sequence[str] = ("10.244.0.0/16",),
-    services: Sequence[str] = ("10.128.0.0/12",),
-    control_plane: Object | None = None,
-    workers: Object | None = None,
-    **values: object,
-) -> Object:
-    topology = {
-        "classRef": {"name": "terraform-vms"},
-        "controlPlane": {"replicas": 1} | (control_plane or {}),
-        "workers": {"machineDeployments": [{"name": "workers", "replicas": 2} | (workers or {})]},
-        "variables": variables(**{"virtualIP": {"address": "192.168.200.10"}} | values),
-    }
-    network = {"pods": {"cidrBlocks": list(pods)}, "services": {"cidrBlocks": list(services)}}
-    return {"metadata": {"name": name}, "spec": {"clusterNetwork": network, "topology": topology}}
 
 
 @pytest.mark.parametrize(

@@ -9,8 +9,9 @@ from pathlib import Path
 import pytest
 import trustme
 from hack.bench.in_pod import pod_environment
-from tests.integration.runtime.client.test_tls import SERVER_CA, pem, relay, respond, server_context
+from tests.integration.runtime.client.tls_server import SERVER_CA, pem, respond, server_context
 from tests.support.paths import REPOSITORY
+from tests.support.proxy import relay
 from tests.support.scripted_server import Received, Reply, ScriptedServer, status
 
 from captf_runtime.client import Client, ConnectionFailed, load_config

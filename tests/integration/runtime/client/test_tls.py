@@ -15,6 +15,7 @@ import pytest
 import trustme
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
+from tests.integration.runtime.client.tls_server import SERVER_CA, pem, respond, server_context
 from tests.support.proxy import relay
 from tests.support.scripted_server import Received, Reply, ScriptedServer
 
@@ -29,25 +30,6 @@ from captf_runtime.client import (
 from captf_runtime.client.credentials import PluginCredentials
 from captf_runtime.objects import format_time
 from captf_runtime.testing.clock import VirtualClock
-
-SERVER_CA = trustme.CA()
-
-
-def server_context(*names: str, clients: trustme.CA | None = None) -> ssl.SSLContext:
-    context = ssl.create_default_context(ssl.Purpose.CLIENT_AUTH)
-    SERVER_CA.issue_cert(*names).configure_cert(context)
-    if clients is not None:
-        clients.configure_trust(context)
-        context.verify_mode = ssl.CERT_REQUIRED
-    return context
-
-
-def pem(authority: trustme.CA) -> str:
-    return authority.cert_pem.bytes().decode()
-
-
-def respond(request: Received, reply: Reply) -> None:
-    reply.send(200, {"metadata": {"name": "a", "namespace": "t"}})
 
 
 def new_client(config: ClientConfig) -> Client:

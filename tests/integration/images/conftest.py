@@ -1,0 +1,3 @@
+from tests.integration.images.stub_registry import registry_server
+
+__all__ = ["registry_server"]
