@@ -1,4 +1,7 @@
-"""Parses the image labels that describe the machines of a module. `captf module build` validates them the same way."""
+"""Parses the image labels that describe the machines of a module. `captf module build` validates them the same way.
+
+The labels of an image are read once for each change of the template.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 A claim can disappear while its instance runs, for example with its namespace. Each machine therefore lists its
 addresses in an annotation, by which the manager indexes the TerraformMachines of all namespaces.
+
+A manager with `--namespace` or `--watch-filter` may not see the other machine.
 """
 
 from __future__ import annotations

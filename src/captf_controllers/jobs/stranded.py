@@ -2,6 +2,9 @@
 
 Only the kubelet can confirm that a pod has stopped. The module may still run, so the object starts no other Job until
 the Node returns, is deleted, or is declared out of service.
+
+If the pod runs a cluster's apply, the new machines of that cluster wait too. Cluster API's drain of the Node waits for
+the pod for up to 15 minutes.
 """
 
 from __future__ import annotations

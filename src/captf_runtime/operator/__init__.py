@@ -8,6 +8,10 @@ docs/operator.md has the usual cases. The following rules cover the rare ones.
 
 ## Merging a status
 
+The fields that differ between the given and the returned status are stored, even if the object has changed meanwhile.
+An omitted field equals its default in this comparison. All other fields keep their stored value, and so do fields that
+the status type does not declare.
+
 An entry of a list is identified by its `name` if the handler saw exactly one entry of that name, and otherwise by its
 content. If the merged list is invalid, for example too long, that is a conflict too.
 
@@ -55,6 +59,11 @@ These are the results for one field. "Event" is `StatusOverwritten`.
   of a string that the handler has assigned, but not of an enum member, a `Literal` or a small number.
 - **A JSON patch or an apply through `run.client` fails, but may have been stored.** The next change of the status
   counts as that write.
+
+## A CRD without the status subresource
+
+The operator patches the object itself, which takes a second request. Each write raises `metadata.generation`, so only
+a change of `spec` counts as a new generation. A JSON patch through `run.client` counts as another writer's.
 
 ## Removing conditions
 

@@ -2,6 +2,8 @@
 
 Kubernetes deletes the contents of a namespace in no particular order, and accepts no new object in it. The operator can
 then write neither the status nor an event there, so the event is stored in its own namespace.
+
+With `get` and `patch` on the kind in `cluster_rbac_rules`, the operator can remove its finalizer without that Role.
 """
 
 from __future__ import annotations

@@ -76,6 +76,8 @@ def copy_providers(
 ) -> list[Binary]:
     """Copy the providers for one architecture from a packed or unpacked mirror, and return their binaries.
 
+    A module gets the versions of the mirror, but a wrapper with `captf-workdir` keeps those of its lock file.
+
     Args:
         only: The addresses of the providers to copy. None copies all.
         versions: The locked version by address. All versions of the other providers are copied.

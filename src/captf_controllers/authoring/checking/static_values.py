@@ -4,6 +4,8 @@ A Job has the values of all variables at that time, but a build has none. There 
 
 - The `for_each` of a provider, in OpenTofu. It has no effect on the files of an image.
 - The `source` and the `version` of a module call. They select the files.
+
+The `for_each` needs no value in a build, unless its provider block is in a remote module.
 """
 
 from __future__ import annotations

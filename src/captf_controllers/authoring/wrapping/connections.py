@@ -65,7 +65,10 @@ class Connections:
 
 
 def takes_pool_size(module: Module, connected: Mapping[str, str], left_to_users: Collection[str]) -> bool:
-    """Return whether a module would get the size of the pool, which shows that it creates all members itself."""
+    """Return whether a module would get the size of the pool, which shows that it creates all members itself.
+
+    That is the input `replicas`, `autoscaling` or `captf_members`, by its name or through `--connect`.
+    """
     by_name = module.variables.keys() - connected.keys() - set(left_to_users)
     used = {name for expression in connected.values() for name in _variables_in(_parse(expression)[0])}
     return not _SIZE_INPUTS.isdisjoint(by_name | used)

@@ -83,6 +83,9 @@ def draft_wrapper(
 ) -> Draft:
     """Return the wrapper that belongs in `directory`, without its contract inputs and outputs.
 
+    The configuration and its sibling modules and files are linked at `wrapped`. Its lock file is linked too, or copied
+    from a remote source. If it has paths relative to the working directory, the wrapper gets a `captf-workdir`.
+
     Args:
         per_member: Whether a pool calls the module once for each member. By default it does, unless the module gets
             the size of the pool.
