@@ -8,6 +8,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from tempfile import TemporaryDirectory
+from typing import Any
 from urllib.parse import urlsplit
 
 from captf_controllers.api.finalizers import STATE_PROTECTION
@@ -19,11 +20,8 @@ from captf_runtime.testing.front.server import Front
 NAMESPACE = "default"
 _SUFFIX = "0000000000000000-c"
 _STATE = f"tfstate-default-{_SUFFIX}"
-#: The flags with which a runner and its sidecar use the state of `serve_state_file`.
-BACKEND_FLAGS = tuple(
-    f"--backend-config={item}"
-    for item in (f"secret_suffix={_SUFFIX}", f"namespace={NAMESPACE}", "in_cluster_config=true")
-)
+#: The fields of a `Request` with which a runner and its sidecar use the state of `serve_state_file`.
+STATE_FIELDS: dict[str, Any] = {"namespace": NAMESPACE, "state_suffix": _SUFFIX}
 
 
 def api_access(server: Front, folder: Path) -> dict[str, str]:

@@ -14,9 +14,10 @@ import click
 
 from captf_controllers.contract.rendering import MAIN_FILE, TFVARS_FILE, render
 from captf_controllers.runner.plan.verification_request import REQUEST_FILE
+from captf_controllers.runner.protocol.request import Request, encode_request
 from captf_controllers.runner.terraform.workspace import drop_checksums
 from hack.bench.process_tree import Usage, measure_descendants
-from hack.sidecar_api import BACKEND_FLAGS, serve_state_file
+from hack.sidecar_api import STATE_FIELDS, serve_state_file
 
 #: The command that a user of plain Terraform runs after `init`, for each operation of a Job.
 BARE_COMMANDS = {
@@ -82,21 +83,21 @@ class Module:
         """Run a static runner as a TerraformMachine's Job does. Return its usage and its steps."""
         shutil.rmtree(self._work, ignore_errors=True)
         result = self._folder / "result"
-        flags = {
-            "op": operation,
-            "bin": self._runtime,
-            "module": self._folder / "module",
-            "providers": self._mirror,
-            "workdir": self._work,
-            "config": self._config,
-            "result": result,
-        }
         state = self._folder / "state"
-        if state.exists():
-            flags["state-lineage"] = json.loads(state.read_bytes())["lineage"]
+        settings = Request(
+            operation,
+            command=[str(self._runtime)],
+            module=str(self._folder / "module"),
+            providers=str(self._mirror),
+            workdir=str(self._work),
+            config=str(self._config),
+            state_lineage=json.loads(state.read_bytes())["lineage"] if state.exists() else "",
+            **STATE_FIELDS,
+        )
+        self._environment["CAPTF_RESULT"] = str(result)
         request = {"salt": "bench", "credentials": self._fingerprint, "allowMissing": operation == "apply"}
         (self._config / REQUEST_FILE).write_text(json.dumps(request))
-        arguments = [*BACKEND_FLAGS, *(f"--{name}={value}" for name, value in flags.items())]
+        arguments = [encode_request(settings)]
         Path(self._environment["CAPTF_SIDECAR"]).unlink(missing_ok=True)
         with (
             serve_state_file(state) as access,

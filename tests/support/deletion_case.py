@@ -9,6 +9,7 @@ from typing import Any
 
 from tests.support import pull_errors
 from tests.support.environment import FOREIGN_FINALIZER, KINDS, TEAM, Harness, Outcome
+from tests.support.job_requests import request_of, words_of
 
 from captf_controllers.api import labels, names
 from captf_controllers.api.finalizers import finalizer_of
@@ -317,9 +318,8 @@ def name_of_owner(obj: Object) -> str:
 
 
 def arguments_of(job: Object) -> list[str]:
-    """Return the command line of the Job's runner."""
-    container = job["spec"]["template"]["spec"]["containers"][0]
-    return [*(container.get("command") or []), *(container.get("args") or [])]
+    """Return the fields of the Job's request as words, such as `--guard-deletes`."""
+    return words_of(request_of(job))
 
 
 def image_of(job: Object) -> str:

@@ -14,9 +14,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from hack.sidecar_api import BACKEND_FLAGS, serve_state_file
+from hack.sidecar_api import STATE_FIELDS, serve_state_file
 from tests.support.forked import ForkedRunner
+from tests.support.job_requests import fields_of
 from tests.support.paths import REPOSITORY
+
+from captf_controllers.runner.protocol.request import Request, encode_request
 
 SOURCE = REPOSITORY / "src"
 #: The static executable that the tests start instead of the source, or "".
@@ -60,6 +63,8 @@ class FakeImage:
     environ: dict[str, str] = field(default_factory=dict)
     runner: Sequence[str] = RUNNER
     api_access: dict[str, str] = field(default_factory=dict)
+    #: Fields of the request of every run.
+    fields: dict[str, Any] = field(default_factory=dict)
     sidecar: Process | None = None
     runs: int = 0
 
@@ -71,7 +76,11 @@ class FakeImage:
         self.runtime.write_text(_SCRIPT)
         self.runtime.chmod(0o755)
         self.key.write_bytes(bytes(range(32)))
-        self.environ = {"PATH": os.environ["PATH"], "FAKE": str(self.directory / "fake")}
+        self.environ = {
+            "PATH": os.environ["PATH"],
+            "FAKE": str(self.directory / "fake"),
+            "CAPTF_RESULT": str(self.result_path),
+        }
 
     @property
     def runtime(self) -> Path:
@@ -94,7 +103,7 @@ class FakeImage:
         return self.directory / "state"
 
     def existing_state(self) -> str:
-        """Store an empty state unless there is a state, and return the runner flag that names its lineage."""
+        """Store an empty state unless there is a state, and return the word of the request that names its lineage."""
         if not self.state_file.exists():
             self.state_file.write_text(json.dumps({"version": 4, "serial": 1, "lineage": "x"}))
         return f"--state-lineage={json.loads(self.state_file.read_bytes())['lineage']}"
@@ -115,27 +124,25 @@ class FakeImage:
         self.script("show-json", 'cat "$FAKE/plan.json"')
 
     def backup(self, *pieces: bytes) -> str:
-        """Mount the chunks of a state backup, and return the runner flag that gives their number."""
+        """Mount the chunks of a state backup, and return the word of the request that gives their number."""
         (self.config / "restore").mkdir()
         for index, piece in enumerate(pieces):
             (self.config / "restore" / str(index)).write_bytes(piece)
         return f"--restore-chunks={len(pieces)}"
 
     def arguments(self, op: str, *flags: str) -> list[str]:
-        return [
-            *self.runner,
-            "run",
-            f"--op={op}",
-            f"--bin={self.runtime}",
-            f"--module={self.directory / 'module'}",
-            f"--providers={self.directory / 'providers'}",
-            f"--workdir={self.directory / 'work'}",
-            f"--config={self.config}",
-            f"--result={self.result_path}",
-            f"--plan-key-file={self.key}",
-            *BACKEND_FLAGS,
-            *flags,
-        ]
+        """Return the command line of a run. `flags` set fields of its request; see `job_requests`."""
+        fields = {
+            "command": [str(self.runtime)],
+            "module": str(self.directory / "module"),
+            "providers": str(self.directory / "providers"),
+            "workdir": str(self.directory / "work"),
+            "config": str(self.config),
+            "plan_key_file": str(self.key),
+            "lock_timeout": 300,
+        }
+        request = Request(op, **fields | STATE_FIELDS | self.fields | fields_of(flags))
+        return [*self.runner, "run", encode_request(request)]
 
     def start_sidecar(self, op: str, *flags: str, restart: bool = False) -> None:
         """Start the sidecar of a run, in place of the previous one. With `restart`, it belongs to the same pod."""

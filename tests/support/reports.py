@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import os
 import re
 
 from tests.support.environment import Harness, secret
+from tests.support.job_requests import request_of
 from tests.support.paths import REPOSITORY
 
-from captf_controllers.runner.report.attachments import VARIABLE
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import SECRET, Object, namespace_of
 
@@ -18,11 +17,10 @@ _PAGE = REPOSITORY / "docs" / "troubleshooting.md"
 
 def save_report(harness: Harness, job: Object, report: str, data: dict[str, str]) -> None:
     """Write the Secret of a report with the name and the metadata that the Job's pod is configured with."""
-    (container,) = job["spec"]["template"]["spec"]["containers"]
-    (config,) = (json.loads(entry["value"]) for entry in container["env"] if entry["name"] == VARIABLE)
-    saved = secret(config[report], {"job": config["job"], **data})
-    saved["metadata"] |= config["metadata"]
-    discard(harness.client, namespace_of(job), config[report])
+    request = request_of(job)
+    saved = secret(request.reports[report], {"job": request.job_name, **data})
+    saved["metadata"] |= request.report_metadata
+    discard(harness.client, namespace_of(job), request.reports[report])
     harness.create(SECRET, saved, namespace_of(job))
 
 

@@ -74,7 +74,8 @@ class ModuleImage(FakeImage):
         super().__init__(directory)
         self.role, self.module = role, directory / "module"
         self.backend: dict[str, Any] = {"kubernetes": {}}
-        self.environ = {"PATH": self.environ["PATH"], "TF_IN_AUTOMATION": "1", "CHECKPOINT_DISABLE": "1"}
+        del self.environ["FAKE"]
+        self.environ |= {"TF_IN_AUTOMATION": "1", "CHECKPOINT_DISABLE": "1"}
         shutil.copytree(EXAMPLES / role, self.module, dirs_exist_ok=True)
         write_runtime(self.runtime, runtime or find_runtime())
         self.configure()

@@ -29,10 +29,7 @@ NAMESPACE_NAME = "team-a"
 SUFFIX = "0123456789abcdef-c"
 STATE = f"tfstate-default-{SUFFIX}"
 LOCK = f"lock-{STATE}"
-BACKEND = [
-    f"--backend-config={item}"
-    for item in (f"secret_suffix={SUFFIX}", f"namespace={NAMESPACE_NAME}", "in_cluster_config=true")
-]
+BACKEND = [f"--state-suffix={SUFFIX}", f"--namespace={NAMESPACE_NAME}"]
 
 
 @dataclass(slots=True)
@@ -110,11 +107,11 @@ def test_job_and_terraform_cli_share_the_state_and_the_lock(cluster: Cluster) ->
     # A run waits for a foreign lock, and releases only the lock whose ID is in --force-unlock.
     other = "11111111-2222-3333-4444-555555555555"
     cluster.server.requests.clear()
-    failed = cluster.run("apply", f"--force-unlock={other}", "--lock-timeout=3s")
+    failed = cluster.run("apply", f"--force-unlock={other}", "--lock-timeout=3")
     assert (failed.error["step"], cluster.holder) == ("apply", lock_id)
     assert "Error acquiring the state lock" in failed.error["tail"]
     assert len(cluster.server.requests.select(verb="get", resource="leases")) > 3, "Terraform must retry"
-    ran = cluster.run("apply", f"--force-unlock={lock_id}", "--lock-timeout=1s")
+    ran = cluster.run("apply", f"--force-unlock={lock_id}", "--lock-timeout=1")
     assert (ran.exit, cluster.holder) == (0, "")
 
 

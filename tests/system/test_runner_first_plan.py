@@ -67,7 +67,7 @@ def test_killed_terraform_leaves_an_unknown_outcome_only_after_its_plan(
     pod.image = image
     record(pod)
     try:
-        runner = image.start("apply", *flags, "--stop-timeout=1s", *FLAGS)
+        runner = image.start("apply", *flags, "--stop-timeout=1", *FLAGS)
         with pipe.open("w"):
             # The manager reads this record if the whole container is killed now.
             assert recorded_progress(pod).interrupted is not bool(flags)

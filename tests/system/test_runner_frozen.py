@@ -19,10 +19,11 @@ from pathlib import Path
 from typing import Any, NoReturn
 
 import pytest
-from hack.sidecar_api import BACKEND_FLAGS, NAMESPACE, api_access
+from hack.sidecar_api import NAMESPACE, STATE_FIELDS, api_access
 from tests.support.fake_runtime import STATIC_RUNNER, FakeImage
 from tests.system.module_image import EXAMPLES, REPOSITORY, contract_inputs, render
 
+from captf_controllers.runner.protocol.request import Request, encode_request
 from captf_controllers.runner.sidecar.client import HOST, Sidecar
 from captf_runtime.objects import LEASE
 from captf_runtime.testing.fake import FakeApiServer
@@ -74,9 +75,10 @@ class Tree:
         """Start the runner as an unprivileged PID 1 with this tree as its root directory."""
         arguments = [
             *("unshare", "--mount", "--pid", "--fork", "sh", "-c", _START_CONTAINER, str(self.root)),
-            *("/captf/bin/runner", command, f"--op={op}", "--result=/tmp/result", *BACKEND_FLAGS),
+            *("/captf/bin/runner", command, encode_request(Request(op, **STATE_FIELDS))),
         ]
-        with subprocess.Popen(arguments, env=self.environ, text=True, start_new_session=True) as process:
+        environ = self.environ | {"CAPTF_RESULT": "/tmp/result"}
+        with subprocess.Popen(arguments, env=environ, text=True, start_new_session=True) as process:
             try:
                 yield process
             finally:

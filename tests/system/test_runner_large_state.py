@@ -23,10 +23,7 @@ from captf_runtime.testing.programs import require
 
 OWNER = Owner("TerraformCluster", "team-a", "demo", "0000-1111")
 NAMESPACE_NAME, SUFFIX = OWNER.namespace, OWNER.suffix
-BACKEND = [
-    f"--backend-config={item}"
-    for item in (f"secret_suffix={SUFFIX}", f"namespace={NAMESPACE_NAME}", "in_cluster_config=true")
-]
+BACKEND = [f"--state-suffix={SUFFIX}", f"--namespace={NAMESPACE_NAME}"]
 
 
 @pytest.mark.slow

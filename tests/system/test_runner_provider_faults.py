@@ -104,10 +104,9 @@ def test_pool_names_only_the_member_whose_creation_got_no_response(
     members = {"captf_members": {name: {} for name in faults}}
     image.write_root(render("machine", values, image.backend), values | members)
     image.api_access = api_access(api_server, tmp_path)
-    image.environ["KUBE_NAMESPACE"] = NAMESPACE
     annotations = {APPLY_PROGRESS: encode_progress(Progress("apply"))}
     api_server.objects.create(SECRET, NAMESPACE, {"metadata": {"name": "record", "annotations": annotations}})
-    ran = image.run("apply", "--job-name=apply", "--attempt-record=record")
+    ran = image.run("apply", "--job-name=apply", "--progress-record=record")
     image.stop_sidecar()
     record = annotations_of(api_server.objects.get(SECRET, NAMESPACE, "record") or {})
     progress = parse_progress(record[APPLY_PROGRESS], "apply")

@@ -21,9 +21,9 @@ from tests.system.module_image import ModuleImage
 from tests.system.places import write_mirror
 
 from captf_controllers.localenv.environment import find_runtime, write_runtime
-from captf_controllers.runner.flags import LOG_LEVEL_VARIABLE
 from captf_controllers.runner.operations.shared_provider import MIN_PROVIDER_BYTES
 from captf_controllers.runner.plan.verification_request import REQUEST_FILE
+from captf_controllers.runner.protocol.request import LOG_LEVEL_VARIABLE
 from captf_runtime.testing.programs import require
 from captf_runtime.testing.waiting import eventually
 
@@ -245,7 +245,7 @@ def test_provider_ends_with_the_pod(image: LargeImage, number: int) -> None:
     blocked = image.directory / "blocked"
     image.inject(DURING_REQUEST.format(command=f"touch {blocked}; while kill -0 $$; do sleep 0.2; done"))
     with image.api_server():
-        runner = image.start("drift", image.existing_state(), "--stop-timeout=1s")
+        runner = image.start("drift", image.existing_state(), "--stop-timeout=1")
         eventually(blocked.exists, timeout=120)
         runner.send_signal(number)
         runner.communicate(timeout=120)

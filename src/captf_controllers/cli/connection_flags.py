@@ -9,7 +9,7 @@ from typing import Any, Final, TypeVar
 import click
 
 from captf_controllers.cli.completion import FLAGS_KEY, complete_contexts, complete_namespaces
-from captf_controllers.runner.flags import parse_duration
+from captf_controllers.durations import parse_duration
 
 F = TypeVar("F", bound=Callable[..., Any])
 

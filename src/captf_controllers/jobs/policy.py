@@ -25,7 +25,7 @@ from captf_controllers.api.workspace import (
 )
 from captf_controllers.jobs.security import unsafe_container_settings, unsafe_pod_settings, without_settings
 from captf_controllers.ledger.access import JobEnvironment
-from captf_controllers.runner.flags import PLUGIN_TLS_VARIABLE
+from captf_controllers.runner.protocol.request import PLUGIN_TLS_VARIABLE
 from captf_runtime.objects import Object
 
 RESERVED_ENV: Final = frozenset({"HOME", "TMPDIR", "CHECKPOINT_DISABLE", "CAPTF_SIDECAR"})

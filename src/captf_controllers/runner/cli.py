@@ -7,51 +7,49 @@ import signal
 import sys
 from collections.abc import Sequence
 
+from captf_controllers import __version__
 from captf_controllers.runner import executable
-from captf_controllers.runner.flags import Settings, UsageError, parse_global, parse_run, split_command
-from captf_controllers.runner.log import Log
+from captf_controllers.runner.log import FORMATS, LEVELS, Log
+from captf_controllers.runner.protocol.request import OTHER_VERSION, UsageError, decode_request
 
 USAGE = """\
 usage: runner copy <dest>                 copy this program to <dest>
-       runner run --op=<operation> ...    run one operation of the module image's runtime
-       runner sidecar --op=<op> ...       serve the state and the reports of that run
+       runner run --request=<JSON>        run one operation of the module image's runtime
+       runner sidecar --request=<JSON>    serve the state and the reports of that run
        runner version | runner --version  print the version
 
-operations: apply, destroy, refresh, drift, plan, restore
-global flags: --log-level=debug|info|warning|error  --log-format=text|json
+environment: CAPTF_LOG_LEVEL=debug|info|warning|error  CAPTF_LOG_FORMAT=text|json
+             CAPTF_RESULT=<file for the result, instead of /dev/termination-log>
 """
 
 
 def main(arguments: Sequence[str]) -> int:
     """Run the command in `arguments`. Return the exit status: 0 for success, 1 for failure, 2 for a usage error."""
-    leading, command, rest = split_command(arguments)
-    flags = [*leading, *rest]
-    if "--version" in flags or (command == "version" and not rest):
+    command, *rest = arguments or [""]
+    if "--version" in arguments or (command == "version" and not rest):
         sys.stdout.write(executable.describe() + "\n")
         return 0
-    if "--help" in flags or "-h" in flags or command == "help":
+    if "--help" in arguments or "-h" in arguments or command == "help":
         sys.stdout.write(USAGE)
         return 0
-    settings = Settings()
-    if command == "run":
-        return _run(settings, leading, rest)
-    if command == "sidecar":
-        return _sidecar(settings, leading, rest)
     try:
-        positional = parse_global(settings, flags, os.environ)
+        match command:
+            case "run":
+                return _run(rest)
+            case "sidecar":
+                return _sidecar(rest)
+            case "copy":
+                return _copy(rest)
+            case "version":
+                raise UsageError("version takes no arguments")
+        raise UsageError(f"unknown command {command!r}" if command else "a command is required")
     except UsageError as error:
-        return _usage_error(str(error))
-    if command == "copy":
-        if len(positional) != 1:
-            return _usage_error(f"copy takes exactly one destination, got {len(positional)}")
-        return _copy(positional[0], settings)
-    if command == "version":
-        return _usage_error("version takes no arguments")
-    return _usage_error(f"unknown command {command!r}" if command else "a command is required")
+        sys.stderr.write(f"runner: {error}\n{USAGE}")
+        return 2
 
 
-def _run(settings: Settings, leading: Sequence[str], arguments: Sequence[str]) -> int:
-    """Execute `runner run`. A usage error also writes a result, to `--result` if that flag was already parsed."""
+def _run(arguments: Sequence[str]) -> int:
+    """Execute `runner run`. A usage error also writes a result."""
     # Block signals until the handlers are installed. Otherwise an early one would end the run without a result.
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT})
     # These imports are deferred because `copy` does not need them and runs with a low memory limit.
@@ -61,43 +59,34 @@ def _run(settings: Settings, leading: Sequence[str], arguments: Sequence[str]) -
 
     interruption = process.Interruption()
     interruption.install()
-    problem = ""
     try:
-        parse_global(settings, leading, os.environ)
+        log = _log()
+        request = decode_request(arguments)
+        # The sidecar does not check this, so that it starts and this container can report the mismatch.
+        if request.manager_version not in ("", __version__):
+            raise UsageError(f"{OTHER_VERSION} {__version__}, but the manager has {request.manager_version}")
     except UsageError as error:
-        problem = str(error)
-    try:
-        parse_run(settings, arguments)  # also after an error, to get `--result`
-    except UsageError as error:
-        problem = problem or str(error)
-    log = Log(settings.log_level, settings.log_format)
-    if problem:
-        failure = document.Failure("step", "flags", problem)
-        document.write_result(
-            settings.result, document.Result(settings.op, settings.image, error=failure), log
-        )
-        return _usage_error(problem)
-    return run.execute(settings, os.environ, interruption, log)
+        failure = document.Failure("step", "flags", str(error))
+        document.write_result(os.environ, document.Result(error=failure), Log())
+        raise
+    return run.execute(request, os.environ, interruption, log)
 
 
-def _sidecar(settings: Settings, leading: Sequence[str], arguments: Sequence[str]) -> int:
-    """Execute `runner sidecar`, which takes the flags of the run that it serves."""
+def _sidecar(arguments: Sequence[str]) -> int:
+    """Execute `runner sidecar`, which takes the request of the run that it serves."""
     from captf_controllers.runner.sidecar import client, server
 
-    try:
-        parse_global(settings, leading, os.environ)
-        parse_run(settings, arguments)
-    except UsageError as error:
-        return _usage_error(str(error))
+    request = decode_request(arguments)
     if not os.environ.get(client.VARIABLE):
-        return _usage_error(
-            f"{client.VARIABLE} must name the file in which the sidecar publishes its address"
-        )
-    return server.serve(settings, os.environ, Log(settings.log_level, settings.log_format))
+        raise UsageError(f"{client.VARIABLE} must name the file in which the sidecar publishes its address")
+    return server.serve(request, os.environ, _log())
 
 
-def _copy(destination: str, settings: Settings) -> int:
-    log = Log(settings.log_level, settings.log_format)
+def _copy(arguments: Sequence[str]) -> int:
+    if len(arguments) != 1:
+        raise UsageError(f"copy takes exactly one destination, got {len(arguments)}")
+    destination = arguments[0]
+    log = _log()
     try:
         executable.copy_to(destination)
     except OSError as error:
@@ -109,6 +98,12 @@ def _copy(destination: str, settings: Settings) -> int:
     return 0
 
 
-def _usage_error(problem: str) -> int:
-    sys.stderr.write(f"runner: {problem}\n{USAGE}")
-    return 2
+def _log() -> Log:
+    return Log(_choice("CAPTF_LOG_LEVEL", LEVELS) or "info", _choice("CAPTF_LOG_FORMAT", FORMATS))
+
+
+def _choice(variable: str, choices: Sequence[str]) -> str:
+    """Return the value of an environment variable, or "" if it is unset."""
+    if (value := os.environ.get(variable, "")) and value not in choices:
+        raise UsageError(f"environment variable {variable}: {value!r} is not one of {', '.join(choices)}")
+    return value

@@ -2,4 +2,4 @@
 
 
 class PrepareError(Exception):
-    """The run cannot be prepared. The message names a path or a flag, and quotes no file content."""
+    """The run cannot be prepared. The message names a path or a field, and quotes no file content."""

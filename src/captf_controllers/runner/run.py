@@ -19,7 +19,6 @@ from pathlib import Path
 
 from captf_controllers.runner import origin
 from captf_controllers.runner.errors import PrepareError
-from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.operations.apply import apply, reject_unaccepted_access, submit_for_approval
 from captf_controllers.runner.operations.checks import check_drift, refresh
@@ -28,6 +27,7 @@ from captf_controllers.runner.operations.destroy import destroy, drop_rejected_v
 from captf_controllers.runner.operations.restore import restore
 from captf_controllers.runner.operations.shared_provider import check_with_shared_provider
 from captf_controllers.runner.plan.verification_result import verification_result
+from captf_controllers.runner.protocol.request import Request
 from captf_controllers.runner.redaction import MountedSecrets, Redactor, add_environment, add_inputs
 from captf_controllers.runner.report.attachments import save_debug_log, save_report
 from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result
@@ -51,10 +51,10 @@ from captf_controllers.runner.terraform.workspace import DEBUG_LOG_FILE, prepare
 from captf_controllers.text import join_limited, truncate
 
 
-def execute(settings: Settings, environ: Mapping[str, str], interruption: Interruption, log: Log) -> int:
+def execute(settings: Request, environ: Mapping[str, str], interruption: Interruption, log: Log) -> int:
     """Run the operation, write the result document, and return the exit status, 0 or 1."""
     started, redactor, runtime = time.monotonic(), Redactor(), None
-    result = Result(settings.op, settings.image, Path(settings.providers).is_dir(), settings.command)
+    result = Result(settings.op, settings.image, Path(settings.providers).is_dir(), list(settings.command))
     add_environment(redactor, environ)
     try:
         check_module(settings.module)
@@ -78,8 +78,8 @@ def execute(settings: Settings, environ: Mapping[str, str], interruption: Interr
     if runtime and not result.runtime_version:
         result.runtime_version = runtime.printed_version
     # The result is written before the last log line, because the grace period may be short.
-    written = write_result(settings.result, result, log, redactor.redact)
-    save_debug_log(Path(settings.workdir, DEBUG_LOG_FILE), redactor.redact, environ, log)
+    written = write_result(environ, result, log, redactor.redact)
+    save_debug_log(settings, Path(settings.workdir, DEBUG_LOG_FILE), redactor.redact, environ, log)
     fields = {"op": settings.op, "seconds": round_seconds(time.monotonic() - started)}
     if result.runtime_version:
         fields["runtime"] = f"runtime version {result.runtime_version}"
@@ -97,7 +97,7 @@ def execute(settings: Settings, environ: Mapping[str, str], interruption: Interr
             # A plan can mark a value as sensitive after an earlier line has logged it.
             "log": redactor.redact(log.tail.text()),
         }
-        save_report("log", report, environ, log)
+        save_report(settings, "log", report, environ, log)
     return 1
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from tests.support.command_line import CommandLine
-from tests.support.deletion_case import Case
+from tests.support.deletion_case import Case, arguments_of
 from tests.support.environment import TEAM, Harness
 from tests.support.fake_server import documents
 from tests.support.forked import captf_command
@@ -106,7 +106,7 @@ def test_plan_is_shown_and_approved_by_its_name_or_its_object(case: Case, alice:
     repeated = alice.run("plan", "approve", name)
     assert (repeated.code, "is already approved" in repeated.text) == (0, True)
     case.settle()
-    assert f"--expect-plan={SUMMARY['hash']}" in json.dumps(case.job("apply"))
+    assert f"--expect-plan={SUMMARY['hash']}" in arguments_of(case.job("apply"))
 
 
 @pytest.mark.real_apiserver

@@ -136,7 +136,7 @@ def test_destroy_skips_the_job_policy_check(case: Case) -> None:
         run_steps(case, do.change_variables, reconcile.requeues(delays.NEEDS_USER, "JobPolicyInvalid"))
     run_steps(case, do.delete, reconcile.starts("destroy"))
     assert case.job()["spec"]["activeDeadlineSeconds"] == 300
-    assert "--lock-timeout=300s" in arguments_of(case.job())
+    assert "--lock-timeout=300" in arguments_of(case.job())
 
 
 @pytest.mark.acceptance("DJ5")
@@ -472,7 +472,10 @@ def test_retry_continues_from_the_state_of_the_failed_attempt(case: Case) -> Non
     )
     assert case.files_of(names.state_secret(case.suffix)) == left
     assert case.status["observedStateSerial"] == 2
-    first, second = ([one for one in arguments_of(job) if "backend" in one] for job in case.jobs("destroy"))
+    first, second = (
+        [one for one in arguments_of(job) if one.startswith(("--state-suffix", "--state-labels"))]
+        for job in case.jobs("destroy")
+    )
     assert first == second != []
     run_steps(case, do.succeed_job, reconcile.finishes_destroy)
 

@@ -413,7 +413,7 @@ def test_state_lock_of_another_process_does_not_hold_the_deletion(case: Case, sc
         check.condition("StateReadable", "False", "StateLocked"),
         check.event_once("StateLocked"),
     )
-    assert "--lock-timeout=120s" in arguments_of(case.job())
+    assert "--lock-timeout=120" in arguments_of(case.job())
     assert "--force-unlock" not in str(arguments_of(case.job()))
     run_steps(case, check.message_contains("StateReadable", LOCK_HOLDER), scenario)
 

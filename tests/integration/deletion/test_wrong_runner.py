@@ -6,23 +6,23 @@ from collections.abc import Callable
 
 import pytest
 from tests.support.command_line import CommandLine
-from tests.support.deletion_case import Case, arguments_of
+from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
 
 from captf_controllers.advice.classification import classify
-from captf_controllers.runner.flags import Settings, UsageError, parse_run
+from captf_controllers.runner.protocol.request import UsageError, decode_request
 from captf_runtime.objects import JOB, POD, name_of
 
 
 def older_runner(case: Case) -> None:
-    case.end("failed", steps=("flags",), tail="unknown flag --manager-version")
+    case.end("failed", steps=("flags",), tail="unknown flag --request")
 
 
 def newer_runner(case: Case) -> None:
     """End the Job with the error of the real runner, which gets the arguments of another manager."""
-    _, _, *flags = arguments_of(case.job())
+    (argument,) = case.job()["spec"]["template"]["spec"]["containers"][0]["args"]
     with pytest.raises(UsageError) as rejection:
-        parse_run(Settings(), [flag.replace("--manager-version=", "--manager-version=9") for flag in flags])
+        decode_request([argument.replace('"op"', '"operation"')])
     case.end("failed", steps=("flags",), tail=str(rejection.value))
 
 

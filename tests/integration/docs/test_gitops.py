@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import json
 import re
 
 import pytest
 import yaml
 from tests.integration.reconcile.test_gitops_status import argo_health
 from tests.support.environment import TEAM, Harness
+from tests.support.job_requests import request_of
 from tests.support.paths import REPOSITORY
 from tests.support.runbooks import examples_of
 from tests.support.templates import FLAVORS, generate
@@ -46,8 +46,7 @@ def test_velero_skips_everything_that_belongs_to_a_single_run(harness: Harness) 
     job = harness.running_job("x")
     assert excluded(job)
     assert excluded(job["spec"]["template"])
-    env = {item["name"]: item for item in job["spec"]["template"]["spec"]["containers"][0]["env"]}
-    assert excluded(json.loads(env["CAPTF_REPORTS"]["value"])), "the Secrets of logs and plan diffs"
+    assert excluded({"metadata": request_of(job).report_metadata}), "the Secrets of logs and plan diffs"
     assert {
         excluded(lease) for lease in harness.client.list(LEASE, TEAM, label_selector="captf.io/lease")
     } == {True}

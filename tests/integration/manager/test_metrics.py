@@ -7,6 +7,7 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 from tests.support.environment import IDENTITY, OUTPUTS, TEAM, Harness
+from tests.support.job_requests import request_of
 
 from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_PLAN
@@ -193,7 +194,7 @@ def test_force_unlock_is_counted(harness: Harness) -> None:
     harness.create(LEASE, {"metadata": metadata, "spec": {"holderIdentity": "4711"}}, TEAM)
     harness.patch(CLUSTER, "prod", {"spec": {"variables": {"size": 2}}})
     job = begin(harness, CLUSTER, "prod")
-    assert "--force-unlock" in str(job["spec"]), "the pod that held the lock is gone"
+    assert request_of(job).force_unlock, "the pod that held the lock is gone"
     settle(harness, CLUSTER, "prod")
     assert value(harness, "captf_lock_force_unlocks_total", kind=CLUSTER) == 1
 

@@ -5,7 +5,6 @@ The tests find the objects in the API server's store, not by name.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable
 
 import pytest
@@ -13,6 +12,7 @@ from tests.support import situations
 from tests.support.deletion_case import Case
 from tests.support.environment import KINDS, OUTPUTS, TEAM, Harness
 from tests.support.ipam import Allocator, pool_ref
+from tests.support.job_requests import request_of
 from tests.support.owner_graph import (
     Graph,
     owner_graph,
@@ -68,11 +68,9 @@ def assert_owners_return(harness: Harness, *expected: str) -> None:
 
 def save_reports(case: Case) -> None:
     """Create each Secret that the runner of the running Job would save."""
-    pod = case.job()["spec"]["template"]["spec"]
-    variables = [one for part in pod["containers"] + pod["initContainers"] for one in part.get("env", ())]
-    reports = json.loads(next(one["value"] for one in variables if one["name"] == "CAPTF_REPORTS"))
-    for name in (value for key, value in reports.items() if key not in ("job", "metadata")):
-        case.harness.create(SECRET, {"metadata": reports["metadata"] | {"name": name}}, TEAM)
+    request = request_of(case.job())
+    for name in request.reports.values():
+        case.harness.create(SECRET, {"metadata": {**request.report_metadata, "name": name}}, TEAM)
 
 
 @pytest.mark.parametrize("name", [name for name in situations.LIVE if not name.startswith("paused")])

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 from tests.support.deletion_case import Case
 from tests.support.environment import HEALTHY, OUTPUTS, TEAM, Harness
+from tests.support.job_requests import request_of
 from tests.support.steps import delays, do, given, reconcile, run_steps
 
 from captf_controllers.api import names
@@ -51,9 +52,9 @@ def test_apply_emits_three_events_and_a_clean_check_emits_none(
     """The runner adds `RunStarted`, so an apply emits at most four events in total."""
     harness.provisioned(kind, "x")
     assert harness.events.reasons("x") == ["JobCreated", "JobSucceeded", "Provisioned"]
-    assert "--event-object" in str(harness.jobs("x", op="apply"))
+    assert request_of(harness.jobs("x", op="apply")[0]).event_object
     job = until_job(harness, kind, "x", check)
-    assert "--event-object" not in str(job)
+    assert not request_of(job).event_object
     harness.finish_job(job)
     harness.settle(kind, "x")
     assert len(harness.events.reasons("x")) == 3
@@ -147,7 +148,7 @@ def test_drift_is_remediated_by_a_guarded_apply(harness: Harness) -> None:
     harness.settle("TerraformCluster", "prod")
     job = harness.running_job("prod", op="apply")
     assert annotations_of(job)["captf.io/drift-remediation"] == "true"
-    assert "--guard-deletes" in job["spec"]["template"]["spec"]["containers"][0]["args"]
+    assert request_of(job).guard_deletes
     assert harness.status_and_reason("TerraformCluster", "prod", "DriftDetected") == "True/DriftRemediating"
     harness.advance(30)
     harness.finish_job(job)

@@ -15,7 +15,7 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from tests.support.deletion_case import Case, arguments_of, image_of
+from tests.support.deletion_case import Case, image_of
 from tests.support.environment import (
     FOREIGN_FINALIZER,
     IDENTITY,
@@ -27,6 +27,7 @@ from tests.support.environment import (
     Harness,
     secret,
 )
+from tests.support.job_requests import request_of
 
 from captf_controllers.api import labels, ledger_keys, names, storage_keys
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_CLUSTER_IDENTITY, WORKLOAD_KINDS
@@ -569,7 +570,7 @@ def test_forged_backup_with_a_huge_serial_does_not_fail_the_reconcile(
     started = applied.jobs("restore")
     assert len(started) == known
     for job in started:
-        assert "--restore-resources=0" in arguments_of(job), "the runner accepts at most nine digits"
+        assert request_of(job).restore_resources == 0
 
 
 @pytest.mark.parametrize("taken", [*ODD_TIMES, ""])
@@ -772,7 +773,7 @@ def test_invalid_image_is_never_passed_as_an_argument(harness: Harness, case: Ca
     run(case)
     for job in case.jobs():
         assert image_of(job) == image
-        assert image not in arguments_of(job)
+        assert request_of(job).image == image
 
 
 # Deletion --------------------------------------------------------------------------------------------

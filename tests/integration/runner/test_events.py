@@ -10,13 +10,20 @@ from typing import Any
 import pytest
 from tests.integration.runner.test_state import Pod, pod
 from tests.support.fake_runtime import prints
+from tests.support.job_requests import word
 from tests.support.modules import write_files
 
 from captf_controllers.runner.redaction import credentials_directory
 from captf_runtime.objects import EVENTS_V1, Object
 from captf_runtime.testing.faults import Match, forbidden, latency
 
-REFERENCE = "infrastructure.cluster.x-k8s.io/v1beta1/TerraformMachine/team-a/web/0000-1111"
+REFERENCE = {
+    "apiVersion": "infrastructure.cluster.x-k8s.io/v1beta1",
+    "kind": "TerraformMachine",
+    "namespace": "team-a",
+    "name": "web",
+    "uid": "0000-1111",
+}
 
 #: Starts the runner with a longer event timeout, because a busy machine may need more than two seconds.
 PATIENT = """
@@ -32,10 +39,12 @@ sys.exit(main(sys.argv[1:]))
 __all__ = ["pod"]
 
 
-def run(pod: Pod, op: str, *flags: str, reference: str = REFERENCE) -> Any:
+def run(pod: Pod, op: str, *flags: str, reference: Object = REFERENCE) -> Any:
     pod.image.runner = (sys.executable, "-Sc", PATIENT)
     pod.image.environ["HOSTNAME"] = "captf-m-web-apply-a1-abc123-x7k2p"
-    return pod.image.run(op, f"--event-object={reference}", "--job-name=captf-m-web-apply-a1-abc123", *flags)
+    return pod.image.run(
+        op, word("event_object", reference), "--job-name=captf-m-web-apply-a1-abc123", *flags
+    )
 
 
 def events(pod: Pod) -> list[Object]:
@@ -91,7 +100,7 @@ def test_run_posts_a_start_event_and_no_end_event(pod: Pod) -> None:
     (event,) = events(pod)
     assert (event["type"], event["reason"], event["action"]) == ("Normal", "RunStarted", "apply")
     assert event["note"] == "Run of apply with registry.invalid/m:1, runtime version 1.99.0"
-    assert "{apiVersion}/{kind}/{namespace}/{name}/{uid}".format(**event["regarding"]) == REFERENCE
+    assert event["regarding"] == REFERENCE
     assert event["related"]["kind"] == "Job"
     assert event["related"]["name"] == "captf-m-web-apply-a1-abc123"
     assert event["reportingController"] == "captf.io/runner"
@@ -106,19 +115,9 @@ def test_failed_event_does_not_affect_the_run(pod: Pod) -> None:
     assert ran.stderr.count("event could not be posted") == 1
 
 
-@pytest.mark.parametrize(
-    "reference", ["web", "v1/Pod/ns/name", "/Pod/ns/name/uid", "v1/Pod//name/uid", "a//Pod/ns/name/uid"]
-)
-def test_unusable_reference_turns_events_off(pod: Pod, reference: str) -> None:
-    ran = pod.image.run("refresh", f"--event-object={reference}")
-    assert ran.exit == 0
-    assert ran.stderr.count("--event-object is not") == 1
-    assert events(pod) == []
-
-
 def test_run_does_not_wait_for_the_response_to_an_event(pod: Pod) -> None:
     pod.server.faults.add(Match(resource="events"), latency(3))
-    ran = pod.image.run("refresh", f"--event-object={REFERENCE}")  # with the production timeout
+    ran = pod.image.run("refresh", word("event_object", REFERENCE))  # with the production timeout
     assert ran.exit == 0
     assert "event could not be posted" in ran.stderr
 
@@ -126,7 +125,7 @@ def test_run_does_not_wait_for_the_response_to_an_event(pod: Pod) -> None:
 def test_event_handles_a_long_name_and_an_unknown_version(pod: Pod) -> None:
     pod.image.script("version", "exit 1")
     name = "n" * 199 + "." + "m" * 40
-    run(pod, "apply", reference=f"v1/ConfigMap/team-a/{name}/uid")
+    run(pod, "apply", reference=REFERENCE | {"name": name})
     assert re.fullmatch(r"n{199}\.[0-9a-f]+", events(pod)[0]["metadata"]["name"])
     assert "version unknown" in events(pod)[0]["note"]
 

@@ -22,12 +22,12 @@ from captf_runtime.testing.waiting import eventually
 __all__ = ["pod"]
 
 JOB, RECORD = "captf-m-web-apply-a1-abc123", "captf-inputs-m-web"
-FLAGS = (f"--attempt-record={RECORD}", f"--job-name={JOB}")
+FLAGS = (f"--progress-record={RECORD}", f"--job-name={JOB}")
 WAIT = 'while [ ! -e "$FAKE/go" ]; do sleep 0.05; done\n'
 
 
 def record(pod: Pod, job: str = JOB) -> None:
-    pod.image.environ["KUBE_NAMESPACE"] = TEAM
+    pod.image.fields["namespace"] = TEAM
     annotations = {
         ledger_keys.APPLY_PROGRESS: encode_progress(Progress(job)),
         ledger_keys.JOB: job,
@@ -200,7 +200,7 @@ sys.exit(main(sys.argv[1:]))
 def test_long_destroy_reports_its_progress(pod: Pod) -> None:
     record(pod)
     pod.image.runner = (sys.executable, "-Sc", WITHOUT_PERIOD)
-    pod.image.environ["CAPTF_PROGRESS_RECORD"] = RECORD
+    pod.image.fields["progress_record"] = RECORD
     planned = ui_line("planned_change", "a.x", "delete") + ui_line("planned_change", "a.y", "delete")
     pod.image.script("destroy", planned + ui_line("apply_complete", "a.x", "delete") + WAIT)
     process = pod.image.start("destroy", "--job-name=destroy-a1")

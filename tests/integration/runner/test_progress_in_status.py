@@ -90,7 +90,7 @@ def test_destroy_progress_is_written_every_30_seconds_and_errors_are_ignored(
     record(pod)
     now, of_apply = 100, recorded_progress(pod)
     monkeypatch.setattr(runner_progress, "time", SimpleNamespace(monotonic=lambda: now))
-    pod.image.environ["CAPTF_PROGRESS_RECORD"] = RECORD
+    pod.image.fields["progress_record"] = RECORD
     pod.image.start_sidecar("destroy", "--job-name=destroy-a1")
     Sidecar.of(pod.image.environ, wait=120)
     progress = runner_progress.DestroyProgress(pod.image.environ, Log())

@@ -13,7 +13,8 @@ from captf_controllers.jobs.attachments import (
     read_debug_log,
     read_plan_diff,
     read_saved_log,
-    reports_variable,
+    report_metadata,
+    report_secrets,
 )
 from captf_controllers.localenv.environment import find_runtime, write_runtime
 from captf_runtime.testing.faults import Match, forbidden
@@ -25,8 +26,13 @@ __all__ = ["pod"]
 def owner(pod: Pod) -> Owner:
     """Return the object that the pod saves its reports for."""
     owner = Owner("TerraformMachine", TEAM, "m1", "uid-1")
-    variable = reports_variable(owner, "job-1", debug="apply")
-    pod.image.environ |= {variable["name"]: variable["value"], "KUBE_NAMESPACE": TEAM, "TOKEN": "t0p-s3cret"}
+    pod.image.fields |= {
+        "job_name": "job-1",
+        "namespace": TEAM,
+        "reports": report_secrets(owner, debug="apply"),
+        "report_metadata": report_metadata(owner),
+    }
+    pod.image.environ["TOKEN"] = "t0p-s3cret"
     return owner
 
 
@@ -61,6 +67,7 @@ def test_run_that_needs_approval_saves_a_diff_and_no_log(
 
 
 def test_rejected_report_does_not_fail_the_run(pod: Pod, owner: Owner) -> None:
+    assert pod.image.run("refresh").exit == 0  # This run creates the state.
     pod.server.faults.add(Match(verb="create", resource="secrets", namespace=TEAM), forbidden())
     pod.image.plan(change("vm.a", "delete", before={}))
     ran = pod.image.run("plan")

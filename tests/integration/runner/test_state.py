@@ -29,12 +29,7 @@ SUFFIX = "70ab80533a3bae34-m"
 BASE = f"tfstate-default-{SUFFIX}"
 OWN_LABELS = {"captf.io/managed": "true", "clusterctl.cluster.x-k8s.io/move": ""}
 BACKEND_LABELS = {"tfstate": "true", "tfstateSecretSuffix": SUFFIX, "tfstateWorkspace": "default"}
-CONFIG = (
-    f"--backend-config=secret_suffix={SUFFIX}",
-    f"--backend-config=namespace={TEAM}",
-    "--backend-config=in_cluster_config=true",
-    '--backend-config=labels={"captf.io/managed"="true","clusterctl.cluster.x-k8s.io/move"=""}',
-)
+CONFIG = (f"--state-suffix={SUFFIX}", f"--namespace={TEAM}", f"--state-labels={json.dumps(OWN_LABELS)}")
 LINEAGE = "6e1f0c5a-1f0b-4f0a-8f8e-2f6f0a1b9c3d"
 STATE = gzip.compress(json.dumps({"version": 4, "serial": 7, "resources": []}).encode(), mtime=0)
 

@@ -65,7 +65,7 @@ def test_child_dies_with_the_runner(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(
     ("script", "stop_timeout", "status"),
-    [("sleep 0.5; echo saved", "100s", 0), ("exec sleep 600", "10ms", 1)],
+    [("sleep 0.5; echo saved", "100", 0), ("exec sleep 600", "0.01", 1)],
     ids=["command finishes", "command hangs"],
 )
 def test_run_ends_with_a_result_if_signals_are_denied(

@@ -18,7 +18,7 @@ def test_chunks_are_joined_in_numeric_order_and_trailing_data_is_ignored(tmp_pat
     image, data = FakeImage(tmp_path), gzip.compress(STATE) + gzip.compress(b"ignored") + b"junk"
     image.backup(*(data[start : start + 3] for start in range(0, 93, 3)))
     assert assemble(read_chunks(image.config, 31)) == STATE
-    for count, expected in ((0, "--restore-chunks"), (33, "--restore-chunks"), (32, "chunk 31")):
+    for count, expected in ((0, "restore_chunks"), (33, "restore_chunks"), (32, "chunk 31")):
         with pytest.raises(PrepareError, match=expected):
             read_chunks(image.config, count)
 

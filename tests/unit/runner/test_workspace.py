@@ -5,10 +5,10 @@ from pathlib import Path
 import pytest
 from tests.support.modules import write_files
 
-from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.origin import JOB_UID_FILE, SECRET_NAME_FILE
 from captf_controllers.runner.plan.verification_request import REQUEST_FILE
+from captf_controllers.runner.protocol.request import Request
 from captf_controllers.runner.terraform.workspace import (
     PrepareError,
     Workspace,
@@ -19,7 +19,7 @@ MIRROR = 'a "b" ${c}\\'
 
 
 def prepared(folder: Path, **environ: str) -> Workspace:
-    settings = Settings(config=str(folder), workdir=f"{folder}/work", providers=f"{folder}/{MIRROR}")
+    settings = Request("apply", config=str(folder), workdir=f"{folder}/work", providers=f"{folder}/{MIRROR}")
     return prepare(settings, environ, Log())
 
 
@@ -63,7 +63,7 @@ def test_working_files_are_added_without_changing_the_root_module(
     module = write_files(tmp_path / "module", {"captf-workdir": marker, "wrapped/disk.img": bytes(2 << 20)})
     write_files(module / "wrapped", dict.fromkeys([*loaded, "keys/a.pub"], ""))
     root = prepare(
-        Settings(config=str(tmp_path), workdir=f"{tmp_path}/work", module=str(module)), {}, Log()
+        Request("apply", config=str(tmp_path), workdir=f"{tmp_path}/work", module=str(module)), {}, Log()
     ).root
     assert {
         str(path.relative_to(root)): path.is_symlink() for path in root.rglob("*") if path.is_file()
@@ -109,4 +109,4 @@ def test_temporary_directory_and_the_configuration_of_a_mirror_are_private(tmp_p
 
 def test_error_names_the_missing_config_directory(tmp_path: Path) -> None:
     with pytest.raises(PrepareError, match="gone"):
-        prepare(Settings(config=f"{tmp_path}/gone", workdir=str(tmp_path)), {}, Log())
+        prepare(Request("apply", config=f"{tmp_path}/gone", workdir=str(tmp_path)), {}, Log())

@@ -14,15 +14,11 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Literal
 
-from captf_controllers.json_paths import json_object, text_at
 from captf_controllers.runner.log import Log
+from captf_controllers.runner.protocol.request import Request
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.text import encoded
-
-#: A JSON object with the name of the Job (`job`), the names of the Secrets (`plan`, `log`, `debug`) and their
-#: other `metadata`.
-VARIABLE = "CAPTF_REPORTS"
 
 #: The most bytes of a debug log that are saved, before and after compression.
 MAX_DEBUG_BYTES = 4 << 20
@@ -32,7 +28,9 @@ _MAX_COMPRESSED_BYTES = 256 << 10
 _TIMEOUT = 15.0
 
 
-def save_debug_log(path: Path, redact: Callable[[str], str], environ: Mapping[str, str], log: Log) -> None:
+def save_debug_log(
+    settings: Request, path: Path, redact: Callable[[str], str], environ: Mapping[str, str], log: Log
+) -> None:
     """Save the end of Terraform's debug log, if it wrote one. Redaction cannot recognise every secret in it."""
     try:
         with path.open("rb") as file:
@@ -43,12 +41,14 @@ def save_debug_log(path: Path, redact: Callable[[str], str], environ: Mapping[st
     data = encoded(redact(data.decode(errors="replace")))
     while len(packed := zlib.compress(data)) > _MAX_COMPRESSED_BYTES or len(data) > MAX_DEBUG_BYTES:
         data, skipped = data[len(data) // 4 :], 1
-    save_report("debug", {"log.zlib": packed, **({"truncated": "true"} if skipped else {})}, environ, log)
+    save_report(
+        settings, "debug", {"log.zlib": packed, **({"truncated": "true"} if skipped else {})}, environ, log
+    )
 
 
-def read_plan_report(environ: Mapping[str, str], log: Log) -> dict[str, str]:
+def read_plan_report(settings: Request, environ: Mapping[str, str], log: Log) -> dict[str, str]:
     """Return the data of the report of the object's previous plan. It is empty if no such report can be read."""
-    if not text_at(json_object(environ.get(VARIABLE, "")), "plan"):
+    if "plan" not in settings.reports:
         return {}
     try:
         data = Sidecar.of(environ).call("GET", "/reports/plan", timeout=_TIMEOUT)
@@ -60,6 +60,7 @@ def read_plan_report(environ: Mapping[str, str], log: Log) -> dict[str, str]:
 
 
 def save_report(
+    settings: Request,
     report: Literal["plan", "log", "debug"],
     data: Mapping[str, str | bytes],
     environ: Mapping[str, str],
@@ -70,7 +71,7 @@ def save_report(
     The caller must have redacted `data`. A failure is logged and does not change the outcome of the run. Nothing is
     saved if the Job does not ask for reports.
     """
-    if not text_at(json_object(environ.get(VARIABLE, "")), report):
+    if report not in settings.reports:
         return
     body = {
         key: base64.b64encode(encoded(text) if isinstance(text, str) else text).decode()

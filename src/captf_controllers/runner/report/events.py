@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
+from captf_controllers.runner.protocol.request import Request
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.text import truncate
@@ -19,18 +19,10 @@ MAX_NOTE_BYTES = 1024
 _TIMEOUT = 2.0
 
 
-def regarding(settings: Settings) -> dict[str, str] | None:
-    """Return the reference to the object that `--event-object` names, or None if the flag is unset or malformed."""
-    parts = settings.event_object.rsplit("/", 4)  # The apiVersion may contain a slash.
-    if len(parts) != 5 or not all(settings.event_object.split("/")):
-        return None
-    return dict(zip(("apiVersion", "kind", "namespace", "name", "uid"), parts, strict=True))
-
-
 def post(
-    settings: Settings, reason: str, note: str, environ: Mapping[str, str], log: Log, *, warning: bool = False
+    settings: Request, reason: str, note: str, environ: Mapping[str, str], log: Log, *, warning: bool = False
 ) -> None:
-    """Post a Kubernetes Event about the object that the flag `--event-object` names, if that flag is set.
+    """Post a Kubernetes Event about the request's `event_object`, if it has one.
 
     The Event has the same `job-name` label as the pod.
     """

@@ -13,10 +13,10 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from captf_controllers.json_paths import at, json_object, list_at, text_at
+from captf_controllers.json_paths import json_object, list_at, text_at
 from captf_controllers.runner import keys, origin
-from captf_controllers.runner.flags import Settings
-from captf_controllers.runner.report import attachments, events
+from captf_controllers.runner.protocol.request import Request
+from captf_controllers.runner.report import events
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.api_client import ServiceAccount, path_of
 from captf_controllers.text import truncate
@@ -35,10 +35,8 @@ _REASON = re.compile(r"[A-Za-z]{1,64}")
 class Records:
     """Reads and writes the records of one Job. Every method raises `ApiError`. Each `body` is untrusted JSON."""
 
-    def __init__(self, account: ServiceAccount, settings: Settings, environ: Mapping[str, str]) -> None:
+    def __init__(self, account: ServiceAccount, settings: Request, environ: Mapping[str, str]) -> None:
         self._account, self._settings, self._environ = account, settings, environ
-        self._namespace = environ.get("KUBE_NAMESPACE", "")
-        self._reports = json_object(environ.get(attachments.VARIABLE, ""))
         #: The Secret with the progress annotation, as last seen. It saves a read before each write.
         self._record: dict[str, Any] = {}
         self._events = 0
@@ -82,17 +80,17 @@ class Records:
 
     def read_report(self, report: str) -> dict[str, Any]:
         """Return the data of a report's Secret, in base64."""
-        return self._secret("GET", text_at(self._reports, report)).get("data") or {}
+        return self._secret("GET", self._settings.reports.get(report, "")).get("data") or {}
 
     def write_report(self, report: str, body: bytes) -> None:
         """Create or replace the Secret of a report. `body` is its data, in base64."""
-        if not (name := text_at(self._reports, report)):
+        if not (name := self._settings.reports.get(report, "")):
             raise _invalid(f"this Job saves no {report} report")
         secret = {
-            "metadata": {**at(self._reports, "metadata"), "name": name},
+            "metadata": {**self._settings.report_metadata, "name": name},
             "data": {
                 **_object(body),
-                "job": base64.b64encode(text_at(self._reports, "job").encode()).decode(),
+                "job": base64.b64encode(self._settings.job_name.encode()).decode(),
             },
         }
         try:
@@ -105,8 +103,8 @@ class Records:
     def post_event(self, body: bytes) -> None:
         """Post an Event about the Job's object, with the `reason`, `note` and `warning` of the request."""
         request, settings = _object(body), self._settings
-        if (about := events.regarding(settings)) is None:
-            raise _invalid("--event-object is not <apiVersion>/<kind>/<namespace>/<name>/<uid>")
+        if not (about := settings.event_object):
+            raise _invalid("this Job posts no events")
         if not _REASON.fullmatch(reason := text_at(request, "reason")):
             raise _invalid("the reason of an event must be 1 to 64 letters")
         if self._events >= MAX_EVENTS:
@@ -139,15 +137,15 @@ class Records:
     def _progress_target(self) -> tuple[str, str]:
         """Return the name of the Secret and of the annotation that this Job's operation may write."""
         if self._settings.op == "destroy":
-            return self._environ.get("CAPTF_PROGRESS_RECORD", ""), keys.DESTROY_PROGRESS
-        return self._settings.attempt_record if self._settings.op == "apply" else "", keys.APPLY_PROGRESS
+            return self._settings.progress_record, keys.DESTROY_PROGRESS
+        return self._settings.progress_record if self._settings.op == "apply" else "", keys.APPLY_PROGRESS
 
     def _secret(
         self, method: str, name: str, body: object = None, timeout: float = _TIMEOUT
     ) -> dict[str, Any]:
         if not name:  # The path would name all Secrets of the namespace.
             raise _invalid("this Job has no such record")
-        path = path_of("/api/v1", self._namespace, "secrets", *([] if method == "POST" else [name]))
+        path = path_of("/api/v1", self._settings.namespace, "secrets", *([] if method == "POST" else [name]))
         return self._account.request(method, path, body, about=f"Secret {name}", timeout=timeout)
 
 

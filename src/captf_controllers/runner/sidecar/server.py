@@ -23,8 +23,8 @@ from pathlib import Path
 from socketserver import TCPServer
 from typing import Any, NamedTuple
 
-from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
+from captf_controllers.runner.protocol.request import Request
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.api_client import ServiceAccount
 from captf_controllers.runner.sidecar.client import HOST, RETRY_HEADER, VARIABLE, Sidecar
@@ -64,7 +64,7 @@ class _Service:
     state_errors: dict[str, str]
 
 
-def serve(settings: Settings, environ: Mapping[str, str], log: Log) -> int:
+def serve(settings: Request, environ: Mapping[str, str], log: Log) -> int:
     """Serve one Job until SIGTERM, which the kubelet sends only after the module's container has exited."""
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(0))
     try:
@@ -82,10 +82,10 @@ def serve(settings: Settings, environ: Mapping[str, str], log: Log) -> int:
     return 0
 
 
-def _service(settings: Settings, environ: Mapping[str, str], sidecar: Sidecar, log: Log) -> _Service:
+def _service(settings: Request, environ: Mapping[str, str], sidecar: Sidecar, log: Log) -> _Service:
     account = ServiceAccount.of(environ)
     records = Records(account, settings, environ)
-    state_secrets = StateSecrets.of(account, settings.backend_config)
+    state_secrets = StateSecrets.of(account, settings)
     lock = StateLock(state_secrets, environ, sidecar.lock_id)
     store = StateStore(state_secrets, lock, settings)
     state_errors: dict[str, str] = {}

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from http import HTTPStatus
@@ -11,13 +10,13 @@ from typing import Any
 from urllib.parse import quote
 
 from captf_controllers.runner import keys
+from captf_controllers.runner.protocol.request import Request
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.api_client import ServiceAccount, path_of
 from captf_controllers.runner.state.chunks import unpack
 from captf_controllers.runner.state.restoration import MAX_STORED_BYTES, parse_state
 
 _TIMEOUT = 30.0
-_LABEL = re.compile(r'"((?:[^"\\]|\\.)*)"="((?:[^"\\]|\\.)*)"')
 _SECRET = {"apiVersion": "v1", "kind": "Secret"}
 
 
@@ -31,13 +30,12 @@ class StateSecrets:
     labels: Mapping[str, str]
 
     @classmethod
-    def of(cls, account: ServiceAccount, backend_config: Sequence[str]) -> StateSecrets:
-        """Return the Secrets that the backend flags name. Raise `ApiError` if they are not in this cluster."""
-        values = dict(item.split("=", 1) for item in backend_config if "=" in item)
-        if values.get("in_cluster_config") != "true" or not values.get("secret_suffix"):
-            raise ApiError("--backend-config must set secret_suffix and in_cluster_config=true")
-        labels = dict(_LABEL.findall(values.get("labels", ""))) | keys.backend_labels(values["secret_suffix"])
-        return cls(account, values.get("namespace") or "default", values["secret_suffix"], labels)
+    def of(cls, account: ServiceAccount, request: Request) -> StateSecrets:
+        """Return the Secrets that the request names. Raise `ApiError` if it names none."""
+        if not request.namespace or not request.state_suffix:
+            raise ApiError("the request must set namespace and state_suffix")
+        labels = {**request.state_labels, **keys.backend_labels(request.state_suffix)}
+        return cls(account, request.namespace, request.state_suffix, labels)
 
     @property
     def base(self) -> str:

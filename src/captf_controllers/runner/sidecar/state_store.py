@@ -21,7 +21,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from captf_controllers.runner.errors import PrepareError
-from captf_controllers.runner.flags import Settings
+from captf_controllers.runner.protocol.request import Request
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.state_lock import StateLock
 from captf_controllers.runner.sidecar.state_secrets import StateSecrets
@@ -55,7 +55,7 @@ class StateStore:
 
     secrets: StateSecrets
     lock: StateLock
-    settings: Settings
+    settings: Request
     #: The chunks for `terraform init`, which reads the state right after `open`, without the lock.
     _opened: Sequence[bytes] = ()
     #: The version that this Job has read or written last.

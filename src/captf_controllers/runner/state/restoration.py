@@ -24,7 +24,7 @@ def read_chunks(config: Path, chunks: int) -> list[bytes]:
     Raise `PrepareError` if one cannot be read.
     """
     if not 1 <= chunks <= MAX_CHUNKS:
-        raise PrepareError(f"--restore-chunks is {chunks}, but must be between 1 and {MAX_CHUNKS}")
+        raise PrepareError(f"restore_chunks is {chunks}, but must be between 1 and {MAX_CHUNKS}")
     found: list[bytes] = []
     for index in range(chunks):
         try:

@@ -7,6 +7,7 @@ import mmap
 import os
 import re
 import shutil
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -93,7 +94,7 @@ def check_runtime(program: str) -> None:
         )
 
 
-def is_plain_runtime(command: list[str]) -> bool:
+def is_plain_runtime(command: Sequence[str]) -> bool:
     """Return whether the command is Terraform or OpenTofu itself.
 
     A wrapper may give providers other credentials, or buffer the output.

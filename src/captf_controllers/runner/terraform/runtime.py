@@ -12,8 +12,8 @@ from pathlib import Path
 from typing import NoReturn
 
 from captf_controllers.json_paths import json_object, text_at
-from captf_controllers.runner.flags import Settings
 from captf_controllers.runner.log import Log
+from captf_controllers.runner.protocol.request import Request
 from captf_controllers.runner.redaction import MountedSecrets, Redactor
 from captf_controllers.runner.report.document import Failure, Step, round_seconds
 from captf_controllers.runner.terraform import diagnostics
@@ -44,7 +44,7 @@ class Runtime:
     has none.
     """
 
-    settings: Settings
+    settings: Request
     workspace: Workspace
     interruption: Interruption
     redactor: Redactor
