@@ -204,22 +204,6 @@ def test_note_keeps_the_address(fleet: Fleet, end: str, is_moved: bool) -> None:
     assert bool(notes(fleet)) == (end == "the pool is full")
 
 
-@pytest.mark.parametrize("is_its_own", [True, False])
-def test_note_without_the_suffix_label_keeps_only_its_own_address(fleet: Fleet, is_its_own: bool) -> None:
-    env = fleet.env
-    ipam = Allocator(env.client, TEAM, "nodes", ["10.0.0.10"])
-    ref = add_machine_with_address(fleet, ipam)
-    owner = Owner.of(env.get(*(ref if is_its_own else CLUSTER_REF)))
-    vm = {"server": Description("vm", "4711")}
-    write_notes(env.client, owner, "prod", vm, "an-earlier-destroy", env.clock.now())
-    without_suffix = {"metadata": {"labels": {labels.NOT_FOUND_SUFFIX: None}}}
-    env.client.patch(SECRET, name_of(notes(fleet)[0]), without_suffix, TEAM)
-    fleet.delete_machine(ref)
-    fleet.wait_until_destroyed(ref)
-    ipam.step()
-    assert bool(env.stored(IP_ADDRESS_CLAIM)) == is_its_own
-
-
 @pytest.mark.parametrize(
     ("reason", "argument", "is_kept"),
     [

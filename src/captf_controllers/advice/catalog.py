@@ -156,7 +156,8 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     ),
     (reasons.STATE_ENCRYPTED, ""): _UNREADABLE,
     (reasons.STATE_INCONSISTENT, ""): _UNREADABLE,
-    (reasons.STATE_CORRUPT, ""): Advice(*do.RETAIN),  # Older managers do not record the cause.
+    # Without a cause, the state may be intact and only too large. Retain loses nothing in either case.
+    (reasons.STATE_CORRUPT, ""): Advice(*do.RETAIN),
     (reasons.STATE_CORRUPT, causes.DAMAGED): _UNREADABLE,
     (reasons.STATE_CORRUPT, causes.TOO_LARGE): Advice(do.SHRINK, do.LIST_LARGEST, *_NO_DESTROY),
     (reasons.STATE_CORRUPT, causes.TOO_MANY_OUTPUTS): Advice(do.REMOVE_OUTPUTS, *_NO_DESTROY),

@@ -25,6 +25,7 @@ from captf_controllers.identity.protection import protect, release
 from captf_controllers.json_paths import at
 from captf_controllers.ledger.access import Access, JobEnvironment, identity_of
 from captf_controllers.ledger.storage import inputs_in_secret
+from captf_controllers.migrations.credentials_finalizer import is_finalizer_obsolete
 from captf_controllers.status.rejections import safe_message
 from captf_runtime.client import AlreadyExists, ApiError, Conflict, NotFound
 from captf_runtime.client.verbs import Verbs
@@ -35,7 +36,6 @@ from captf_runtime.objects import (
     Kind,
     Object,
     annotations_of,
-    is_deleting,
     labels_of,
     name_of,
     namespace_of,
@@ -171,8 +171,7 @@ def _find_metadata(client: Verbs, kind: Kind, name: str, namespace: str) -> Obje
 def delete_unused_copies(client: Verbs, namespace: str) -> None:
     """Delete the copies of a namespace that neither an object's spec nor the stored inputs of its applies reference.
 
-    Releases before v0.4.0 set a finalizer on the credentials Secret itself. It is removed if the Secret is unused or
-    has a copy. A terminating Secret keeps it while it is used, because a Job of that release may still reference it.
+    Also remove each finalizer that `migrations.credentials_finalizer` finds obsolete.
 
     Raises:
         ApiError: a request failed.
@@ -190,7 +189,7 @@ def delete_unused_copies(client: Verbs, namespace: str) -> None:
         if name_of(copy) in unused:
             _delete_copy(client, copy)
     for copy_name, secret in protected.items():
-        if copy_name in unused or (copy_name in copied and not is_deleting(secret)):
+        if is_finalizer_obsolete(secret, is_used=copy_name not in unused, has_copy=copy_name in copied):
             release(client, secret, labels.LOCAL_CREDENTIALS)
 
 

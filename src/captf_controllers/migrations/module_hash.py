@@ -13,15 +13,6 @@ PREFIX: Final = "m2:"
 OUTDATED: Final = f"{PREFIX}outdated"
 
 
-def without_inputs(stored: str) -> str | None:
-    """Return the current form of a hash if the hash alone determines it, and None otherwise."""
-    if stored.startswith(PREFIX):
-        return stored
-    # Development builds after 0.11.0 joined the current hash and the earlier one with a dot.
-    current, dot, _ = stored.partition(".")
-    return PREFIX + current if dot else None
-
-
 def converted(stored: str, pool: str, image: str, variables: str) -> str | None:
     """Return None if an earlier hash matches the applied image and variables, and `OUTDATED` otherwise.
 

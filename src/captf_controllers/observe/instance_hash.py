@@ -10,8 +10,6 @@ from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.names import state_suffix
 from captf_controllers.api.storage_keys import INSTANCE_HASH
 from captf_controllers.json_paths import text_at
-from captf_controllers.ledger.encoding import decode_marks
-from captf_controllers.migrations.instance_hash import converted_annotation, converted_status
 from captf_runtime.objects import Object, annotations_of, name_of, namespace_of
 
 
@@ -30,14 +28,11 @@ def published_hash(machine: Object) -> str:
 
     After a move or a restore, only the annotation has the hash until the machine is unpaused and reconciled.
     """
-    return converted_status(text_at(machine, "status", "instanceHash")) or _annotated_hash(machine)
+    return text_at(machine, "status", "instanceHash") or _annotated_hash(machine)
 
 
 def _annotated_hash(machine: Object) -> str:
-    if not (stored := annotations_of(machine).get(INSTANCE_HASH)):
-        return ""
-    record = converted_annotation(stored, decode_marks(machine).applied_as or "")
-    suffix, _, vm_hash = record.partition("/")
+    suffix, _, vm_hash = annotations_of(machine).get(INSTANCE_HASH, "").partition("/")
     if vm_hash and suffix == state_suffix(namespace_of(machine), TERRAFORM_MACHINE.kind, name_of(machine)):
         return vm_hash
     return ""

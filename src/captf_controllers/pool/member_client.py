@@ -16,7 +16,6 @@ from captf_controllers.api.references import pool_member_of
 from captf_controllers.cache.reads import CacheReader
 from captf_controllers.json_paths import at
 from captf_controllers.metrics import Metrics
-from captf_controllers.migrations.member_annotations import converted_annotations
 from captf_controllers.observe.config import Remediation
 from captf_controllers.pool.machines import deletion_timeouts
 from captf_controllers.pool.member_status import desired_status, ready_condition
@@ -128,7 +127,7 @@ class MemberClient:
         # Other code may report the provider ID in another format, which would match no Node.
         if view.instance is not None and not (view.spec.provider_id and view.pool.uses_fallback_image):
             spec["providerID"] = view.instance.provider_id
-        annotations = converted_annotations(annotations_of(obj))
+        annotations = dict(annotations_of(obj))
         if storage_keys.AWAITS_NODE in annotations and not view.awaits_node:
             del annotations[storage_keys.AWAITS_NODE]
             metadata["annotations"] = annotations

@@ -38,8 +38,8 @@ def attempt_hash(pool: str, record: RunInputs) -> str | None:
 
 def converted_hash(stored: str, pool: str, applied: RunInputs | None) -> str | None:
     """Return a stored `origin.moduleHash` in its current form, or None if the member must count as up to date."""
-    if current := migration.without_inputs(stored):
-        return current
+    if stored.startswith(migration.PREFIX):
+        return stored
     variables = user_variables("machinepool", applied.files) if applied else None
     if applied is None or variables is None or variables.sensitive:
         return None

@@ -21,7 +21,6 @@ import msgspec
 from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import kind_short
 from captf_controllers.api.owner import Owner
-from captf_controllers.migrations.notes import EARLIER_DATA_KEY, converted_note
 from captf_controllers.runner.plan.missing import resource_id
 from captf_controllers.state.descriptions import Resources, managed_resources
 from captf_controllers.state.leftovers import keeps_only_a_disk
@@ -167,15 +166,9 @@ def notes_with_addresses(client: Verbs, owner: Owner) -> list[Object]:
 
     That includes the notes from before a restore, a move or an adoption, but none that names only a destroyed VM's
     disks. A full pool releases the oldest address that a note keeps, which a running VM may have.
-
-    The notes of an earlier manager lack the label with the suffix, so their content identifies the object.
     """
     selector = f"{labels.NOT_FOUND_SUFFIX}={owner.suffix}"
-    found = client.list(SECRET, owner.namespace, label_selector=selector).items
-    unlabelled = f"{labels.NOT_FOUND},!{labels.NOT_FOUND_SUFFIX}"
-    for secret in client.list(SECRET, owner.namespace, label_selector=unlabelled):
-        if (note := read_note(secret)) and (note.kind, note.name) == (owner.kind, owner.name):
-            found.append(secret)
+    found = client.list(SECRET, owner.namespace, label_selector=selector)
     return [secret for secret in found if not _names_only_disks(read_note(secret))]
 
 
@@ -188,8 +181,7 @@ def _names_only_disks(note: Note | None) -> bool:
 def read_note(secret: Object) -> Note | None:
     """Return the content of a note, or None if it is malformed."""
     with suppress(msgspec.DecodeError, UnicodeError, RecursionError):
-        content = data_of(secret, _DATA_KEY) or converted_note(data_of(secret, EARLIER_DATA_KEY))
-        return msgspec.json.decode(content, type=Note)
+        return msgspec.json.decode(data_of(secret, _DATA_KEY), type=Note)
     return None
 
 

@@ -14,12 +14,14 @@ from tests.support.vm_states import VM, VOLUME, vm_state, write_vm_state
 
 from captf_controllers.api.annotations import DELETE_FOR_MOVE
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
+from captf_controllers.api.names import state_suffix
 from captf_controllers.api.storage_keys import INSTANCE_HASH
 from captf_controllers.runner.plan.summary import MISSING_OUTPUT
 
 MAC = "02:00:00:00:00:01"
-#: The hash that earlier managers stored for the Proxmox VM 4711 with `MAC`.
+#: The hash that v0.12.0 stored for the Proxmox VM 4711 with `MAC`.
 EARLIER_HASH = "d3bcd5a49022370cea935866758363a3"
+TWIN_SUFFIX = state_suffix(TEAM, TERRAFORM_MACHINE.kind, "twin")
 
 
 @pytest.fixture
@@ -149,8 +151,8 @@ def test_destroy_is_held_while_the_other_machine_has_no_status_after_a_restore(
 @pytest.mark.parametrize(
     ("status", "annotation"),
     [
-        pytest.param(f"s:{EARLIER_HASH}", None, id="status with a prefix"),
-        pytest.param(None, EARLIER_HASH, id="annotation without a suffix"),
+        pytest.param(EARLIER_HASH, None, id="status"),
+        pytest.param(None, f"{TWIN_SUFFIX}/{EARLIER_HASH}", id="annotation"),
     ],
 )
 def test_destroy_is_held_by_the_hash_that_an_earlier_manager_has_stored(
@@ -168,18 +170,13 @@ def test_destroy_is_held_by_the_hash_that_an_earlier_manager_has_stored(
     assert "also belongs to TerraformMachine twin" in case.message("Deleting")
 
 
-@pytest.mark.parametrize("has_suffix", [True, False])
-def test_copied_manifest_does_not_hold_the_destroy_of_its_original(
-    machine_case: Case, has_suffix: bool
-) -> None:
+def test_copied_manifest_does_not_hold_the_destroy_of_its_original(machine_case: Case) -> None:
     case, harness = machine_case, machine_case.harness
     case.provision()
     write_state(case, case.name, {})
     case.settle()
     copied = harness.get(case.kind, case.name)["metadata"]["annotations"]
     assert INSTANCE_HASH in copied
-    if not has_suffix:
-        copied[INSTANCE_HASH] = copied[INSTANCE_HASH].partition("/")[2]
     harness.add(case.kind, "copy")
     harness.patch(case.kind, "copy", {"metadata": {"annotations": copied}})
     harness.settle(case.kind, "copy")

@@ -190,15 +190,6 @@ def test_module_hash_of_0_11_is_converted(
     assert earlier not in module_hashes(pool)
 
 
-def test_module_hash_with_both_forms_is_converted(harness: Harness) -> None:
-    pool = start(harness)
-    (current,) = module_hashes(pool)
-    both = f"{current.removeprefix('m2:')}.0123456789ab"
-    pool.client.patch(MEMBER, max(pool.servers), {"spec": {"origin": {"moduleHash": both}}}, TEAM)
-    pool.settle()
-    assert module_hashes(pool) == {current}
-
-
 def test_hash_of_a_failed_attempt_needs_the_key(harness: Harness) -> None:
     start(harness, **FROM_SECRET)
     applied = storage.load(harness.client, Ledger(Owner.of(harness.get(POOL, NAME)))).applied

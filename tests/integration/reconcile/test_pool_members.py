@@ -491,10 +491,7 @@ def test_retained_pool_drains_nothing_and_is_adopted_with_its_members(pool: Memb
     assert not any(map(is_deleting, pool.members().values()))
 
 
-@pytest.mark.parametrize("has_earlier_key", [False, True])
-def test_adopted_members_outlast_the_startup_timeout_until_their_nodes_return(
-    pool: MemberPool, has_earlier_key: bool
-) -> None:
+def test_adopted_members_outlast_the_startup_timeout_until_their_nodes_return(pool: MemberPool) -> None:
     """Cluster API deletes the Nodes with the Machines, and a running kubelet does not register again."""
     restarted, waiting = before = sorted(pool.instances())
     pool.retain()
@@ -505,9 +502,6 @@ def test_adopted_members_outlast_the_startup_timeout_until_their_nodes_return(
     pool.create_machines()
     failed = {"HealthCheckSucceeded": "False/NodeStartupTimeout", "OwnerRemediated": "False/Waiting"}
     for name in before:
-        if has_earlier_key:
-            earlier = {"captf.io/awaits-node": None, "captf.io/recreated": "true"}
-            pool.client.patch(MEMBER, name, {"metadata": {"annotations": earlier}}, TEAM)
         pool.set_conditions(name, **failed)
     pool.settle()
     assert (sorted(pool.members()), pool.terminating()) == (before, [])
