@@ -2,39 +2,19 @@
 
 from __future__ import annotations
 
-import re
-
-from captf_controllers.webhooks.policy import invalid, required
+from captf_controllers.json_paths import at
+from captf_controllers.webhooks.policy import invalid
 from captf_runtime.objects import Object, selector_from
 from captf_runtime.webhook import Violation
 
-_LABEL = re.compile(r"[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?")
-
 
 def check_identity(new: Object) -> list[Violation]:
-    """Return the violations in the spec of a created or updated identity."""
-    spec = new.get("spec") or {}
-    reference = spec.get("secretRef") or {}
-    found = [
-        required(f"spec.secretRef.{name}", "is required when the type is Secret")
-        for name in ("name", "namespace")
-        if not reference.get(name)
-    ]
-    allowed = spec.get("allowedNamespaces")
-    if allowed is None:
-        return found
-    if "list" not in allowed and "selector" not in allowed:
-        found.append(
-            invalid("spec.allowedNamespaces", "set list or selector; selector: {} allows every namespace")
-        )
-    for index, name in enumerate(allowed.get("list") or []):
-        if not _LABEL.fullmatch(str(name)):
-            found.append(invalid(f"spec.allowedNamespaces.list[{index}]", "is not a valid namespace name"))
+    """Return a violation if the selector of an identity is invalid. The CRD checks the rest of the spec."""
     try:
-        selector_from(allowed.get("selector") or {})
+        selector_from(at(new, "spec", "allowedNamespaces", "selector") or {})
     except (ValueError, TypeError, AttributeError):
-        found.append(invalid("spec.allowedNamespaces.selector", "is not a valid label selector"))
-    return found
+        return [invalid("spec.allowedNamespaces.selector", "is not a valid label selector")]
+    return []
 
 
 def read_check_due(new: Object, old: Object | None) -> bool:

@@ -4,10 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from captf_controllers.api.definitions import IMMUTABLE_OF_PLAN
 from captf_controllers.api.labels import PLAN_PHASE
 from captf_controllers.api.plan import TERMINAL_PHASES
-from captf_controllers.webhooks.policy import forbidden, required
+from captf_controllers.webhooks.policy import forbidden
 from captf_runtime.objects import Object, labels_of
 from captf_runtime.webhook import Violation
 
@@ -17,14 +16,11 @@ PHASE_PATH = f"metadata.labels[{PLAN_PHASE}]"
 def check_plan(new: Object, old: Object | None, *, requester: str, by_manager: bool) -> Iterator[Violation]:
     """Yield the reasons to deny the creation or update of a TerraformPlan by the user `requester`.
 
-    `old` is None on a create.
+    `old` is None on a create. The CRD has already checked that an approval names its approver, and that neither an
+    approval nor the rest of the spec changes.
     """
     spec, phase = new.get("spec") or {}, labels_of(new).get(PLAN_PHASE, "")
     approved, approver = spec.get("approved") is True, spec.get("approvedBy") or ""
-    if approved and not approver:
-        yield required("spec.approvedBy", "must be set to your own user name when spec.approved is true")
-    if approver and not approved:
-        yield forbidden("spec.approvedBy", "may be set only when spec.approved is true")
     if old is None:
         if by_manager or phase in TERMINAL_PHASES:
             return
@@ -34,16 +30,10 @@ def check_plan(new: Object, old: Object | None, *, requester: str, by_manager: b
             yield forbidden("spec.approvedBy", "must be your own user name when you create an approved plan")
         return
     before, stored_phase = old.get("spec") or {}, labels_of(old).get(PLAN_PHASE, "")
-    for name in IMMUTABLE_OF_PLAN:
-        if spec.get(name) != before.get(name):
-            yield forbidden(f"spec.{name}", "is immutable")
-    if before.get("approved") is True:
-        if not approved or approver != (before.get("approvedBy") or ""):
-            yield forbidden("spec.approved", "an approval cannot be withdrawn or changed")
-    elif approved:
+    if approved and before.get("approved") is not True:
         if stored_phase in TERMINAL_PHASES:
             yield forbidden("spec.approved", f"the plan is {stored_phase} and cannot be approved")
-        if approver and approver != requester:
+        if approver != requester:
             yield forbidden("spec.approvedBy", "must be your own user name")
     if stored_phase != phase and not by_manager:
         yield forbidden(PHASE_PATH, "may be set only by the CAPTF manager")

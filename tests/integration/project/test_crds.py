@@ -8,6 +8,7 @@ from typing import Any
 import pytest
 from tests.support.admission_reviews import PLAN
 from tests.support.captf_api import captf_api
+from tests.support.ipam import pool_ref
 
 from captf_controllers.api.kinds import ALL_KINDS, TERRAFORM_CLUSTER
 from captf_runtime.client import Client, Invalid
@@ -48,6 +49,7 @@ def problems(client: Client, name: str, spec: Any, old: Any = None, *, status: A
 SOURCE = {"image": "registry.example.com/m:v1"}
 CLUSTER = {"source": SOURCE, "identityRef": {"name": "aws"}}
 MACHINE = {"source": SOURCE}
+IDENTITY = {"secretRef": {"name": "a", "namespace": "b"}}
 
 
 @pytest.mark.parametrize(
@@ -58,6 +60,7 @@ MACHINE = {"source": SOURCE}
         ("TerraformCluster", {**CLUSTER, "source": {"image": "x" * 513}}, "spec.source.image"),
         ("TerraformCluster", {**CLUSTER, "source": {**SOURCE, "imagePullPolicy": "Soon"}}, "imagePullPolicy"),
         ("TerraformCluster", {**CLUSTER, "identityRef": {"name": "a", "kind": "X"}}, "identityRef.kind"),
+        *(("TerraformCluster", {**CLUSTER, "identityRef": ref}, "identityRef") for ref in ({}, {"name": ""})),
         ("TerraformCluster", {**CLUSTER, "variables": [1]}, "spec.variables"),
         ("TerraformCluster", {**CLUSTER, "variables": {f"v{i}": 1 for i in range(257)}}, "spec.variables"),
         ("TerraformCluster", {**CLUSTER, "variablesFrom": [{}]}, "variablesFrom"),
@@ -81,6 +84,11 @@ MACHINE = {"source": SOURCE}
         ("TerraformMachine", {**MACHINE, "remediation": {"healthCheckIntervalSeconds": 59}}, "healthCheck"),
         ("TerraformClusterIdentity", {"type": "Vault"}, "spec.type"),
         ("TerraformClusterIdentity", {"secretRef": {"name": "a"}}, "spec.secretRef.namespace"),
+        ("TerraformClusterIdentity", {"secretRef": {"name": "", "namespace": "b"}}, "spec.secretRef.name"),
+        ("TerraformClusterIdentity", {**IDENTITY, "allowedNamespaces": {"list": ["a", "B_c"]}}, "list[1]"),
+        ("TerraformPlan", {**PLAN, "approved": True}, "approvedBy"),
+        ("TerraformPlan", {**PLAN, "approved": True, "approvedBy": ""}, "approvedBy"),
+        ("TerraformPlan", {**PLAN, "approvedBy": "jane"}, "approvedBy"),
         ("TerraformMachineTemplate", {"template": {}}, "template"),
         ("TerraformMachineTemplate", {"template": {"spec": MACHINE}, "capacity": {"cpu": "x"}}, "capacity"),
     ],
@@ -135,6 +143,7 @@ ENDPOINT = {"host": "h", "port": 6443}
         ({"host": "h"}, None, False),
         (ENDPOINT, ENDPOINT, False),
         (ENDPOINT, None, False),
+        (ENDPOINT, {}, True),
         (ENDPOINT, {"host": "h"}, True),
         (ENDPOINT, {"host": "h", "port": 443}, True),
         (ENDPOINT, {"host": "other", "port": 6443}, True),
@@ -157,6 +166,10 @@ def test_a_complete_endpoint_is_immutable(client: Client, old: Any, new: Any, re
         ("variables", None),
         ("variablesFrom", [{"secretRef": {"name": "other"}}]),
         ("variablesFrom", None),
+        ("outputs", {"secret": ["b", "a"]}),
+        ("outputs", None),
+        ("addressesFromPools", [pool_ref("b"), pool_ref("a")]),
+        ("addressesFromPools", None),
         ("providerID", "other"),
     ],
 )
@@ -166,6 +179,8 @@ def test_immutable_fields_of_a_machine(client: Client, name: str, value: Any) ->
         "identityRef": {"name": "aws"},
         "variables": {"a": 1},
         "variablesFrom": [{"secretRef": {"name": "x"}}],
+        "outputs": {"secret": ["a", "b"]},
+        "addressesFromPools": [pool_ref("a"), pool_ref("b")],
         "providerID": "p",
     }
     new = {key: item for key, item in {**old, name: value}.items() if item is not None}
@@ -217,6 +232,7 @@ def test_plan_is_immutable_except_for_one_approval(
     ("spec", "rejected"),
     [
         ({"secretRef": {"name": "a", "namespace": "b"}}, False),
+        ({}, True),
         ({"type": "Secret"}, True),
         ({"requiredKeys": ["a"]}, True),
         ({"secretRef": {"name": "a", "namespace": "b"}, "allowedNamespaces": {}}, True),

@@ -1,4 +1,7 @@
-"""Tests of every admission rule. An expected violation is written as `<cause type> <field path>`."""
+"""Tests of every rule of the webhooks. An expected violation is written as `<cause type> <field path>`.
+
+`tests/integration/project/test_crds.py` tests the rules of the CRDs.
+"""
 
 from __future__ import annotations
 
@@ -26,7 +29,6 @@ from tests.support.admission_reviews import (
     violations_of,
     workload,
 )
-from tests.support.ipam import pool_ref
 
 from captf_controllers.api import kinds
 from captf_controllers.api.canonical import MAX_INPUT_DEPTH
@@ -115,7 +117,6 @@ def test_image_and_variables_are_validated_in_every_kind(given: Object, expected
 @pytest.mark.parametrize(
     ("given", "expected", "of"),
     [
-        ({"identityRef": None}, "Required identityRef", [CLUSTER]),
         ({"controlPlaneEndpoint": {"host": "a"}}, "Invalid controlPlaneEndpoint", [CLUSTER]),
         ({"providerID": "p"}, "Forbidden providerID", [MACHINE_TEMPLATE]),
         (
@@ -217,21 +218,12 @@ FULL, HALF = {"host": "a", "port": 1}, {"host": "a"}
     ("kind", "name", "before", "now", "cause"),
     [
         *((CLUSTER, "controlPlaneEndpoint", before, FULL, "") for before in (None, HALF, FULL)),
-        *(
-            (CLUSTER, "controlPlaneEndpoint", FULL, now, "Forbidden")
-            for now in (None, HALF, FULL | {"port": 2})
-        ),
+        (CLUSTER, "controlPlaneEndpoint", FULL, None, "Forbidden"),
         (CLUSTER, "controlPlaneEndpoint", HALF, HALF, ""),
         (CLUSTER, "controlPlaneEndpoint", None, {"port": 1}, "Invalid"),
-        (MACHINE, "source", {"image": "a"}, {"image": "b"}, "Forbidden"),
-        (MACHINE, "identityRef", {"name": "a"}, None, "Forbidden"),
-        (MACHINE, "addressesFromPools", [pool_ref("a")], [pool_ref("b")], "Forbidden"),
-        (MACHINE, "variablesFrom", [ONE], [OTHER], "Forbidden"),
-        (MACHINE, "outputs", None, {"secret": ["key"]}, "Forbidden"),
         *((MACHINE, "variables", {"a": 1}, now, "Forbidden") for now in (None, {"a": 2}, {"a": True})),
         (MACHINE, "variables", {"b": [{"c": 0}]}, {"b": [{"c": False}]}, "Forbidden"),
         (MACHINE, "variables", {"a": 1, "b": [0]}, {"b": [0], "a": 1}, ""),
-        (MACHINE, "providerID", "a", "b", "Forbidden"),
         (MACHINE, "adoptRetainedState", None, True, ""),
         (MACHINE, "jobs", None, {"failedJobsHistoryLimit": 1}, ""),
         (MACHINE, "imports", [], [{"id": "i"}], ""),
@@ -308,15 +300,11 @@ BAD_SELECTORS = [
 ]
 
 
-def test_identity_secret_and_namespaces_are_validated() -> None:
+def test_selector_of_an_identity_is_validated() -> None:
     def allowing(allowed: Object | None) -> str:
         return describe(check_identity({"spec": SHARED | {"allowedNamespaces": allowed}}))
 
-    bare = violations_of(kinds.TERRAFORM_CLUSTER_IDENTITY, {"spec": {}})
-    assert bare == "Required spec.secretRef.name, Required spec.secretRef.namespace"
     assert not any(map(allowing, (None, {"selector": {}}, {"selector": {"matchLabels": {"a": "b"}}})))
-    assert allowing({}) == "Invalid spec.allowedNamespaces"
-    assert allowing({"list": ["ok", "Bad_Name"]}) == "Invalid spec.allowedNamespaces.list[1]"
     for selector in BAD_SELECTORS:
         assert allowing({"selector": selector}) == "Invalid spec.allowedNamespaces.selector"
 
@@ -324,8 +312,8 @@ def test_identity_secret_and_namespaces_are_validated() -> None:
 PHASE_FORBIDDEN, APPROVER_FORBIDDEN = f"Forbidden metadata.labels[{PHASE}]", "Forbidden spec.approvedBy"
 
 
-def plan(phase: str = "", approver: str = "", **more: Any) -> Object:
-    return {"metadata": {"labels": {PHASE: phase} if phase else {}}, "spec": PLAN | by(approver) | more}
+def plan(phase: str = "", approver: str = "") -> Object:
+    return {"metadata": {"labels": {PHASE: phase} if phase else {}}, "spec": PLAN | by(approver)}
 
 
 @pytest.mark.parametrize(
@@ -337,8 +325,6 @@ def plan(phase: str = "", approver: str = "", **more: Any) -> Object:
         (ALICE, None, plan("Pending", "bob"), APPROVER_FORBIDDEN),
         (ALICE, None, plan("Approved"), PHASE_FORBIDDEN),
         *((ALICE, None, plan("Strange", approver), PHASE_FORBIDDEN) for approver in ("", ALICE)),
-        (ALICE, None, plan(approved=True), f"Required spec.approvedBy, {APPROVER_FORBIDDEN}"),
-        *((user, None, plan(approvedBy=ALICE), APPROVER_FORBIDDEN) for user in (ALICE, MANAGER)),
         (MANAGER, None, plan("Approved"), ""),
         (MANAGER, None, plan("Strange", "bob"), ""),
         (ALICE, plan("Pending"), plan("Pending", ALICE), ""),
@@ -346,8 +332,7 @@ def plan(phase: str = "", approver: str = "", **more: Any) -> Object:
         (ALICE, plan("Superseded"), plan("Superseded", ALICE), "Forbidden spec.approved"),
         *((ALICE, plan("Pending"), plan(phase), PHASE_FORBIDDEN) for phase in ("", "Approved")),
         (MANAGER, plan("Pending"), plan("Superseded"), ""),
-        *((MANAGER, plan("", ALICE), plan("", other), "Forbidden spec.approved") for other in ("", "bob")),
-        *((MANAGER, plan(), plan(**{name: "other"}), f"Forbidden spec.{name}") for name in PLAN),
+        (MANAGER, plan("Approved", ALICE), plan("Applied", ALICE), ""),
     ],
 )
 def test_plan_approval_and_phase_depend_on_the_requester(
