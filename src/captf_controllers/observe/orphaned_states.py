@@ -58,7 +58,7 @@ def find_orphaned_states(client: Verbs, namespace: str, selector: str = "") -> l
 
 
 def iter_orphaned_states(client: Verbs, namespace: str, selector: str = "") -> Iterator[OrphanedState]:
-    """Yield the result of `find_orphaned_states`, and read each state only when the caller asks for the next one."""
+    """Like `find_orphaned_states`, but the call only lists. The iterator reads the states one by one."""
     not_retained = f"!{labels.RETAINED_FROM_UID}"
     selector = ",".join(filter(None, (labels.TFSTATE, labels.OWNER_KIND, not_retained, selector)))
     # Keep only the names. The metadata of a large fleet's Secrets would use much of the manager's memory.
@@ -70,7 +70,7 @@ def iter_orphaned_states(client: Verbs, namespace: str, selector: str = "") -> I
             key = RetainedKey(namespace_of(secret), found[labels.OWNER_KIND], name, uid="")
             states[key, found.get(labels.TFSTATE_SECRET_SUFFIX, "")].add(name_of(secret))
     if not states:
-        return
+        return iter(())
     objects = dict(_objects(client, namespace))
     suffixes = set(objects.values())
     without_object = (
@@ -78,7 +78,7 @@ def iter_orphaned_states(client: Verbs, namespace: str, selector: str = "") -> I
         for (key, suffix), chunks in sorted(states.items())
         if key.kind in OWNER_KINDS and key not in objects and suffix not in suffixes
     )
-    yield from filter(None, without_object)
+    return filter(None, without_object)
 
 
 def why_object_may_arrive(client: Verbs, state: OrphanedState, now: datetime) -> str:

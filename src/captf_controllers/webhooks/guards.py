@@ -2,6 +2,7 @@
 
 A guard whose lookup fails admits the request, so that no deletion depends on it. The exceptions are the guards that a
 GitOps tool would pass by repeating its request. They also fail closed without a manager (see `configuration`).
+The guard of a namespace also denies if it has found a state without an object, and cannot read that state.
 """
 
 from __future__ import annotations
