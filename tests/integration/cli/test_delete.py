@@ -443,6 +443,20 @@ def test_failed_destroy_is_followed_until_the_timeout(site: Site) -> None:
     assert "timed out after 20 seconds" in result.text
 
 
+def test_advice_for_a_failed_destroy_is_printed_once_while_the_deletion_is_followed(site: Site) -> None:
+    site.failing.add("web")
+
+    def correct_after_two_failures(seconds: float) -> None:
+        site.step(max(seconds, 20))
+        if len(site.harness.jobs("web", op="destroy")) > 2:
+            site.failing.clear()
+
+    result = site.delete("cluster prod --yes", correct_after_two_failures)
+
+    assert result.code == 0, result.text
+    assert result.text.count("captf retry terraformmachine web") == 1
+
+
 def test_object_whose_finalizer_was_removed_does_not_count_as_destroyed(site: Site) -> None:
     def force(seconds: float) -> None:
         with suppress(NotFound):

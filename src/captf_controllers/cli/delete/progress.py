@@ -23,6 +23,7 @@ from captf_controllers.cli.target import Target
 from captf_controllers.cli.watching import INTERVAL
 from captf_controllers.cli.why.diagnosis import Diagnosis, age
 from captf_controllers.cli.why.findings import diagnose
+from captf_controllers.cli.why.layout import as_text
 from captf_controllers.json_paths import text_at
 from captf_controllers.status.conditions import Conditions
 from captf_runtime.client import Forbidden
@@ -75,6 +76,7 @@ class Follower:
         self._remaining = set(self._titles)
         self._printed: dict[str, str] = {}
         self._suspects: set[str] = set()
+        self._has_advised = False
         self._started = connection.clock.now()
         self.confirmed: set[str] = set()
 
@@ -96,6 +98,7 @@ class Follower:
             if connection.clock.monotonic() >= deadline:
                 first = next(filter(is_deleting, objects), objects[-1] if objects else None)
                 return Stopped(f"timed out after {timeout:g} seconds (--timeout)", self._diagnose(first))
+            self._advise_on_failure(objects)
             connection.pause(max(INTERVAL, len(objects) / _OBJECTS_PER_SECOND))
 
     def _read_objects(self, owner: Object | None) -> list[Object]:
@@ -170,6 +173,20 @@ class Follower:
         conditions = Conditions.of(status_of(obj, WorkspaceStatus).conditions)
         blocking = {one.reason for one in problem_conditions(conditions, "", deleting=True)}
         return status.state == "paused" or (status.needs_person and status.reason in blocking)
+
+    def _advise_on_failure(self, objects: Sequence[Object]) -> None:
+        """Print the diagnosis of the first object whose Job has failed. Others usually fail for the same reason.
+
+        The controller retries the Job, so the command keeps following. But a cause such as wrong credentials lasts
+        until a person corrects it.
+        """
+        if self._has_advised:
+            return
+        deleted = (obj for obj in objects if is_deleting(obj) or self._selection.member)
+        failed = next((obj for obj in deleted if classify(obj).state == "failed"), None)
+        if diagnosis := self._diagnose(failed):
+            self._has_advised = True
+            self._echo(f"\n{as_text(diagnosis)}")
 
     def _diagnose(self, obj: Object | None) -> Diagnosis | None:
         if obj is None:
