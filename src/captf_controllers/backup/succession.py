@@ -16,16 +16,17 @@ def uids_in(backup: Backup) -> set[str]:
 
 
 def supersedes(new: Backup, old: Backup) -> bool:
-    """Return whether a backup is of the same management cluster as an older one, or of one that took over all of it.
+    """Return whether the backup `new` replaces the older backup `old`.
 
-    That follows a whole restore or a `clusterctl move`, but not the restore of a single namespace.
+    Usually both are from the same management cluster. After a whole restore or a `clusterctl move`, `new` is from
+    another management cluster, which has taken over all objects. The restore of a single namespace does not count.
     """
     if not uids_in(new).isdisjoint(uids_in(old)):
         return True
     before, after = ({Key.of(obj): obj for obj in backup.objects} for backup in (old, new))
     needed = [obj for obj in old.objects if describes_infrastructure(obj) and not is_deleting(obj)]
     clusters = [Key.of(obj) for obj in needed if is_a(obj, CLUSTER)]
-    if not clusters:  # It has only retained states, or its Clusters were being deleted.
+    if not clusters:  # The older backup has only retained states, or its Clusters were being deleted.
         return bool(needed) and all(Key.of(obj) in after for obj in needed)
     return all(key in after and _is_same_cluster(key, before, after) for key in clusters)
 

@@ -128,7 +128,10 @@ def _list_objects(reader: Reader, kind: Kind, namespace: str) -> Iterable[Object
 
 
 def _decode(item: bytes, kind: Kind) -> Object:
-    """Decode a list item. Of one that is nested too deeply, decode only the levels that name its identity."""
+    """Decode a list item.
+
+    An object may be nested too deeply to be decoded. Only its top levels, which name its identity, are then decoded.
+    """
     obj: Object = msgspec.json.decode(cut(item, _LEVELS)[0] if is_deep(item) else item)
     return obj | {"kind": kind.kind}
 

@@ -65,7 +65,8 @@ def has_fallback_ended(jobs: History, status: WorkspaceStatus, *, deleting: bool
     """Return whether the ledger must forget the images that could not be pulled."""
     if jobs.active is not None:
         return False
-    if deleting:  # The fallback serves one Job, and a destroy does not inherit it from a check.
+    if deleting:
+        # A check may have failed to pull the pinned image before the deletion. The destroy still tries it first.
         return _operation_to_replace(jobs, status) not in ("destroy", "restore")
     check = jobs.newest(*BACKGROUND)
     if check is None or not check.is_new:

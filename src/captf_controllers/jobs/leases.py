@@ -158,7 +158,8 @@ class Leases:
         pods = list_pods(self.client, self.owner.namespace, holder)
         if stranded := find_stranded_pod(holder, pods, now):
             return LiveLease(holder, stranded)
-        if expired and not job:  # Only its pods still show when a deleted Job has started.
+        if expired and not job:
+            # The Job was deleted, so its start time is unknown. The creation time of its pods replaces it.
             expired = all((now - pod.created).total_seconds() > duration for pod in pods)
         return None if expired or all(pod.ended for pod in pods) else LiveLease(holder)
 

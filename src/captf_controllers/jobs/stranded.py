@@ -48,7 +48,10 @@ class StrandedPod:
         )
 
     def observation(self, type_: str) -> Observation:
-        """Return the condition. It refers to no Job, so it is removed by the first reconcile that does not set it."""
+        """Return the condition for the stranded pod.
+
+        The condition names no Job. The first reconcile that finds no stranded pod therefore removes it.
+        """
         return Observation(type_, UNKNOWN, reasons.JOB_POD_STRANDED, self.message, detail=self.finding)
 
 

@@ -28,7 +28,10 @@ def choose_module_token(ledger: Ledger, setting: bool | None, *, applies_spec: b
 
 
 def module_token_denied(ledger: Ledger) -> Ledger:
-    """Record that an object from the time of tokens by default is isolated, so that it stays so without the field."""
+    """Record that the module runs without a token, because `automountServiceAccountToken` is false.
+
+    An object that an earlier release applied has no such record, and would get the token again if the field were unset.
+    """
     if ledger.applied is not None:
         if ledger.applied.module_token is None:
             return replace(ledger, applied=replace(ledger.applied, module_token=False))

@@ -121,7 +121,11 @@ def store(client: Verbs, old: Ledger, new: Ledger, annotate: Callable[[Annotatio
 def _write(
     client: Verbs, owner: Owner, name: str, old: StoredInputs | None, new: StoredInputs
 ) -> Object | None:
-    """Create or patch a Secret and return it. Return None if its inputs stay the same and it no longer exists."""
+    """Create or patch a Secret, and return it.
+
+    The Secret may have been deleted since it was read. A change of its inputs then raises `NotFound`. A change of only
+    its other facts returns None.
+    """
     annotations, data = encode_annotations(new), encode_data(new)
     if old is None:
         secret = owned_secret(owner, name, without_none(_base64(data)))

@@ -223,7 +223,10 @@ def state_unsaved(ledger: Ledger, job: str, cause: str) -> Ledger:
 
 
 def unanswered_members_held(ledger: Ledger) -> Ledger:
-    """Remove the members from the progress record once their holds are stored, so that a confirmation is final."""
+    """Remove the unanswered members from the progress record, after each of them has been held.
+
+    If the record still named a member, the next reconcile would hold it again although a user has confirmed it.
+    """
     progress = ledger.durable.progress if ledger.durable is not None else None
     return with_durable(ledger, progress=replace(progress, unanswered=())) if progress else ledger
 
@@ -320,7 +323,10 @@ def _has_marker(ledger: Ledger) -> bool:
 
 
 def can_confirm(ledger: Ledger, job: str) -> bool:
-    """Return whether an earlier reconcile held the object for this Job, so that a confirmation is meant for it."""
+    """Return whether an earlier reconcile has held the object for this Job.
+
+    A confirmation names a Job. Before the hold, a user had no reason to check the resources of that Job.
+    """
     return ledger.marks.unconfirmed_apply == job
 
 

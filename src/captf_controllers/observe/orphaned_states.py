@@ -112,7 +112,7 @@ def is_unfinished_destroy(obj: Object) -> bool:
 
 
 def _is_released(state: Object) -> bool:
-    """Return whether the state was deleted with its object, so that `release_if_orphaned` ends it."""
+    """Return whether the state was deleted with its object. `release_if_orphaned` then removes its finalizer."""
     return is_deleting(state) and not is_restored_copy(state)
 
 

@@ -232,7 +232,7 @@ def failed_apply(jobs: History, attempted: RunInputs | None, last_run: LastRun |
     if apply is None or not apply.counts_as_failure or attempted is None or attempted.job != apply.name:
         return None
     if apply.resources_missing or apply.wrong_runner:
-        return None  # It has stopped before it tried to create or destroy any member.
+        return None  # The Job has stopped before it tried to create or destroy any member.
     error = last_run.error if last_run is not None and last_run.job == apply.name else None
     if error is None:
         return FailedApply(apply.name)

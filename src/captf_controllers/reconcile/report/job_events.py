@@ -48,7 +48,7 @@ def _outcome(job: FinishedJob, retry: str) -> EventSpec | None:
     if job.op in ("", "restore") or job.plan_changed or (job.op == "destroy" and job.replaced):
         return None
     if job.fell_back:
-        return None  # The event of the fallback has reported it.
+        return None  # The Job could not pull its image, which the event of the fallback has reported.
     if job.succeeded:
         return _succeeded(job) if job.op in ("apply", "destroy") else None
     if job.blocked:
