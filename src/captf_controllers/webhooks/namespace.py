@@ -78,11 +78,10 @@ def _retained_with_resources(
     for key, chunks in groupby(
         chain.from_iterable(pages), lambda one: retained_key(namespace, labels_of(one))
     ):
-        if (
-            key is not None
-            and unread.pop(key, None)
-            and _may_list_resources(list(islice(chunks, MAX_SECRETS + 1)))
-        ):
+        if key is None or key not in unread:
+            continue
+        del unread[key]
+        if _may_list_resources(list(islice(chunks, MAX_SECRETS + 1))):
             yield key
     for key, secrets in unread.items():
         if any(labels.STATE_BACKUP in labels_of(one) for one in secrets):
