@@ -19,6 +19,7 @@ pytest.register_assert_rewrite(
     "tests.support.admission_reviews",
     "tests.support.plan_approval",
     "tests.support.pool_edits",
+    "tests.support.runner_pod",
     "tests.support.stuck_member",
     "tests.system.applied_module",
     "tests.system.vm_modules.lifecycle",

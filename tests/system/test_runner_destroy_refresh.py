@@ -8,8 +8,7 @@ from typing import Any
 
 import pytest
 from tests.support.fake_runtime import RunnerResult
-from tests.system.test_runner_provider_faults import VmImage
-from tests.system.test_runner_reused_ids import RETIRED_IMAGE
+from tests.system.vm_image import RETIRED_IMAGE, VmImage
 
 from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.plan.missing import resource_id

@@ -8,8 +8,7 @@ import signal
 from pathlib import Path
 
 import pytest
-from tests.integration.runner.test_progress import FLAGS, record, recorded_progress
-from tests.integration.runner.test_state import Pod, pod
+from tests.support.runner_pod import FLAGS, Pod, pod, record, recorded_progress
 from tests.system.module_image import ModuleImage
 from tests.system.places import write_mirror
 

@@ -9,7 +9,7 @@ from typing import Any
 from tests.support.fake_runtime import RunnerResult
 from tests.system.hypervisor import PROVIDER, Hypervisor, write_mirror, write_runtime_without_tls
 from tests.system.module_image import ModuleImage
-from tests.system.test_runner_reused_ids import RETIRED_IMAGE
+from tests.system.vm_image import RETIRED_IMAGE
 
 from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.plan.missing import resource_id

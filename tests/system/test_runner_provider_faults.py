@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 from hack.sidecar_api import NAMESPACE, api_access
-from tests.system.hypervisor import PROVIDER, Fault, Hypervisor, write_mirror, write_runtime_without_tls
-from tests.system.module_image import ModuleImage, contract_inputs, render
+from tests.system.hypervisor import Fault
+from tests.system.module_image import contract_inputs, render
+from tests.system.vm_image import VmImage, address
 
 from captf_controllers.api.ledger_keys import APPLY_PROGRESS
 from captf_controllers.ledger.unfinished import Progress, encode_progress, parse_progress
@@ -18,26 +18,6 @@ from captf_controllers.runner.terraform.diagnostics import UiReader
 from captf_runtime.objects import SECRET, annotations_of
 from captf_runtime.testing.fake import FakeApiServer
 from captf_runtime.testing.programs import require
-
-VMS = """
-variable "names" { default = ["web"] }
-resource "hv_vm" "this" {
-  for_each = toset(var.names)
-  name     = each.key
-}
-"""
-
-
-class VmImage(ModuleImage):
-    """A machine module that creates one VM for each of its `names`."""
-
-    def __init__(self, folder: Path, binary: Path) -> None:
-        super().__init__(folder, "machine", binary)
-        self.hypervisor = Hypervisor(folder / "hypervisor")
-        write_runtime_without_tls(self.runtime, binary)
-        write_mirror(folder / "providers")
-        (self.module / "vms.tf").write_text(PROVIDER + VMS)
-        self.configure(hypervisor=str(self.hypervisor.folder))
 
 
 @pytest.fixture(params=["default", pytest.param("tofu", marks=pytest.mark.long)])
@@ -49,10 +29,6 @@ def image(request: pytest.FixtureRequest, tmp_path: Path) -> VmImage:
 def api_server() -> Iterator[FakeApiServer]:
     with FakeApiServer(tls=True, controllers=False) as server:
         yield server
-
-
-def address(name: str) -> str:
-    return f"module.role.hv_vm.this[{json.dumps(name)}]"
 
 
 @pytest.mark.long

@@ -7,34 +7,24 @@ import shutil
 from pathlib import Path
 
 import pytest
-from tests.system.test_runner_provider_faults import VmImage, address
+from tests.system.vm_image import (
+    RETIRED_IMAGE,
+    VmImage,
+    address,
+    extend_request,
+    plan_key,
+    verifying_image,
+)
 
-from captf_controllers.localenv.environment import find_runtime
 from captf_controllers.runner.plan.missing import ALL_RESOURCES, resource_id
 from captf_controllers.runner.plan.verification_request import REQUEST_FILE
-from captf_runtime.testing.programs import require
 
 WEB = address("web")
-# Terraform replaces this resource if its number loses a digit.
-SIZING = 'resource "terraform_data" "sizing" { triggers_replace = 100 / 3 }'
-RETIRED_IMAGE = """
-data "terraform_remote_state" "image" {
-  backend = "local"
-  config  = { path = "retired.tfstate" }
-}
-"""
 # Both values are tuples, whose types have an entry for each item.
 POOL_OUTPUTS = """
 output "provider_id_list" { value = [for vm in hv_vm.this : "hv://${vm.id}"] }
 output "instances" { value = [for name, vm in hv_vm.this : { member = name, provider_id = "hv://${vm.id}" }] }
 """
-
-
-def verifying_image(folder: Path, runtime: str) -> VmImage:
-    image = VmImage(folder, require("tofu") if runtime == "tofu" else find_runtime())
-    (image.module / "sizing.tf").write_text(SIZING)
-    (image.config / REQUEST_FILE).write_text(json.dumps({"salt": "s"}))
-    return image
 
 
 @pytest.fixture(scope="module", params=["default", pytest.param("tofu", marks=pytest.mark.long)])
@@ -95,16 +85,6 @@ def test_destroy_without_a_refresh_waits_for_a_vm_that_has_moved(image: VmImage)
     assert (held.error["kind"], held.result["verification"]["blocked"]) == ("blocked", True)
     assert "moved to another host" in held.error["tail"]
     assert image.state_file.read_bytes() == state
-
-
-def extend_request(image: VmImage, **fields: object) -> None:
-    path = image.config / REQUEST_FILE
-    path.write_text(json.dumps(json.loads(path.read_text()) | fields))
-
-
-def plan_key(image: VmImage) -> str:
-    (key := image.directory / "plan.key").write_bytes(b"k" * 32)
-    return f"--plan-key-file={key}"
 
 
 def assert_stops_for_the_name(image: VmImage, op: str) -> None:

@@ -8,8 +8,7 @@ from pathlib import Path
 
 import pytest
 from tests.system.hypervisor import PROVIDER
-from tests.system.test_runner_provider_faults import VmImage
-from tests.system.test_runner_reused_ids import extend_request, plan_key, verifying_image
+from tests.system.vm_image import VmImage, extend_request, plan_key, verifying_image
 
 from captf_controllers.runner.plan.missing import ALL_RESOURCES
 from captf_controllers.runner.plan.verification_request import REQUEST_FILE

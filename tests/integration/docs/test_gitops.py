@@ -6,7 +6,7 @@ import re
 
 import pytest
 import yaml
-from tests.integration.reconcile.test_gitops_status import argo_health
+from tests.support.argo_health import argo_health
 from tests.support.environment import TEAM, Harness
 from tests.support.job_requests import request_of
 from tests.support.paths import REPOSITORY

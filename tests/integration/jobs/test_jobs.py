@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from tests.support.captf_api import captf_api
 from tests.support.job_objects import NOON
-from tests.unit.jobs.test_podspec import CASES
+from tests.support.sample_jobs import CASES
 
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import API_VERSION, TERRAFORM_CLUSTER_IDENTITY, TERRAFORM_MACHINE

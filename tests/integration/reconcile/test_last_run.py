@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from tests.integration.reconcile.test_schedule import until_job
 from tests.support.environment import TEAM, Harness
+from tests.support.requeues import until_job
 
 from captf_runtime.objects import JOB, name_of
 

@@ -10,6 +10,7 @@ import pytest
 from tests.support.deletion_case import Case
 from tests.support.environment import HEALTHY, OUTPUTS, TEAM, Harness
 from tests.support.job_requests import request_of
+from tests.support.requeues import until_job
 from tests.support.steps import delays, do, given, reconcile, run_steps
 
 from captf_controllers.api import names
@@ -18,19 +19,6 @@ from captf_runtime.objects import JOB, SECRET, annotations_of, name_of
 from captf_runtime.testing.faults import Match, conflict
 
 DRIFT: dict[str, Any] = {"create": 0, "update": 2, "replace": 0, "delete": 1, "resources": ["module.role.x"]}
-
-
-def until_job(harness: Harness, kind: str, name: str, wanted: str) -> dict[str, Any]:
-    """Advance the clock by each requeue delay until a Job of the operation `wanted` is running, and return it."""
-    for _ in range(6):
-        requeue = harness.settle(kind, name)
-        running = [
-            job for job in harness.jobs(name, op=wanted) if not (job.get("status") or {}).get("conditions")
-        ]
-        if running:
-            return running[0]
-        harness.advance(requeue)
-    raise AssertionError(f"no {wanted} Job after {requeue} s more")
 
 
 def input_file(harness: Harness, job: dict[str, Any], name: str) -> bytes:

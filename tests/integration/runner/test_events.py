@@ -8,10 +8,10 @@ import sys
 from typing import Any
 
 import pytest
-from tests.integration.runner.test_state import Pod, pod
 from tests.support.fake_runtime import prints
 from tests.support.job_requests import word
 from tests.support.modules import write_files
+from tests.support.runner_pod import Pod
 
 from captf_controllers.runner.redaction import credentials_directory
 from captf_runtime.objects import EVENTS_V1, Object
@@ -34,9 +34,6 @@ events._TIMEOUT = 120.0
 from captf_controllers.runner.cli import main
 sys.exit(main(sys.argv[1:]))
 """
-
-
-__all__ = ["pod"]
 
 
 def run(pod: Pod, op: str, *flags: str, reference: Object = REFERENCE) -> Any:

@@ -11,26 +11,30 @@ from datetime import UTC, datetime
 from typing import Any
 
 import pytest
-from tests.integration.runner.test_progress import (
+from tests.support.fake_runtime import Process, change
+from tests.support.runner_pod import (
+    BASE,
+    CONFIG,
     CREATED,
     FLAGS,
     JOB,
+    LINEAGE,
     RECORD,
+    STATE,
+    TEAM,
     WAIT,
+    Pod,
     record,
     recorded_progress,
+    state,
     ui_line,
 )
-from tests.integration.runner.test_state import BASE, CONFIG, LINEAGE, STATE, TEAM, Pod, pod, state
-from tests.support.fake_runtime import Process, change
 
 from captf_controllers.api import ledger_keys, storage_keys
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_runtime.objects import LEASE, SECRET, uid_of
 from captf_runtime.testing.faults import Match, forbidden, internal_error, unavailable
 from captf_runtime.testing.waiting import eventually
-
-__all__ = ["pod"]
 
 ON_STATE = (*CONFIG, *FLAGS, f"--state-lineage={LINEAGE}")
 NEW_STATE = {"version": 4, "serial": 8, "lineage": LINEAGE, "resources": [{"name": "new"}]}

@@ -2,55 +2,30 @@
 
 from __future__ import annotations
 
-import json
 import signal
 import sys
 
 import pytest
-from tests.integration.runner.test_state import TEAM, Pod, pod
 from tests.support.fake_runtime import Process, failure, prints
+from tests.support.runner_pod import (
+    CREATED,
+    FLAGS,
+    JOB,
+    RECORD,
+    TEAM,
+    WAIT,
+    Pod,
+    record,
+    recorded_progress,
+    ui_line,
+)
 
-from captf_controllers.api import ledger_keys
 from captf_controllers.api.owner import Owner
 from captf_controllers.ledger.encoding import decode_durable
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.ledger.unfinished import Progress, encode_progress, parse_progress
-from captf_runtime.objects import SECRET, annotations_of
+from captf_runtime.objects import SECRET
 from captf_runtime.testing.faults import Match, conflict, forbidden, internal_error
 from captf_runtime.testing.waiting import eventually
-
-__all__ = ["pod"]
-
-JOB, RECORD = "captf-m-web-apply-a1-abc123", "captf-inputs-m-web"
-FLAGS = (f"--progress-record={RECORD}", f"--job-name={JOB}")
-WAIT = 'while [ ! -e "$FAKE/go" ]; do sleep 0.05; done\n'
-
-
-def record(pod: Pod, job: str = JOB) -> None:
-    pod.image.fields["namespace"] = TEAM
-    annotations = {
-        ledger_keys.APPLY_PROGRESS: encode_progress(Progress(job)),
-        ledger_keys.JOB: job,
-        ledger_keys.APPLIED: "true",
-    }
-    secret = {"metadata": {"name": RECORD, "annotations": annotations}, "data": {"main.tf.json": "e30="}}
-    pod.client.create(SECRET, secret, TEAM)
-
-
-def recorded_progress(pod: Pod) -> Progress:
-    found = pod.client.get(SECRET, RECORD, TEAM)
-    assert annotations_of(found)[ledger_keys.APPLIED] == "true"
-    assert found["data"] == {"main.tf.json": "e30="}
-    progress = parse_progress(annotations_of(found)[ledger_keys.APPLY_PROGRESS], JOB)
-    assert progress is not None
-    return progress
-
-
-def ui_line(kind: str, address: str, action: str = "create", provider: str = "aws") -> str:
-    """Return a shell command that prints one line of the runtime's machine-readable UI."""
-    about = {"resource": {"addr": address, "implied_provider": provider}, "action": action}
-    line = json.dumps({"type": kind, "change" if kind == "planned_change" else "hook": about})
-    return f"echo '{line}'\n"
 
 
 def applying(pod: Pod) -> Process:
@@ -76,11 +51,6 @@ def test_record_names_the_creations_of_a_killed_runner(pod: Pod) -> None:
     assert progress.untracked({"module.role.aws_instance.web"}) == {}
 
 
-CREATED = (
-    ui_line("apply_start", "aws_a.x")
-    + ui_line("apply_complete", "aws_a.x")
-    + ui_line("apply_start", "aws_b.y")
-)
 ERRORED = ui_line("apply_errored", "aws_b.y")
 CANCELLED = failure(
     "Request cancelled", detail="The plugin.(*GRPCProvider).ApplyResourceChange request was cancelled."

@@ -8,10 +8,9 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
-from tests.integration.runner.test_progress import FLAGS, JOB, RECORD, record, recorded_progress, ui_line
-from tests.integration.runner.test_state import TEAM, Pod, pod
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
+from tests.support.runner_pod import FLAGS, JOB, RECORD, TEAM, Pod, record, recorded_progress, ui_line
 
 from captf_controllers.api import ledger_keys
 from captf_controllers.api.owner import Owner
@@ -24,8 +23,6 @@ from captf_controllers.runner.terraform.diagnostics import UiReader
 from captf_runtime.objects import SECRET, name_of
 from captf_runtime.testing.faults import Match, forbidden
 from captf_runtime.testing.programs import require
-
-__all__ = ["pod"]
 
 
 def test_progress_is_counted_from_real_output_and_a_replacement_counts_once(tmp_path: Path) -> None:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import json
 
 import pytest
-from tests.integration.runner.test_state import TEAM, Pod, pod
 from tests.support.fake_runtime import RunnerResult, change
+from tests.support.runner_pod import TEAM, Pod
 
 from captf_controllers.api.owner import Owner
 from captf_controllers.jobs.attachments import (
@@ -18,8 +18,6 @@ from captf_controllers.jobs.attachments import (
 )
 from captf_controllers.localenv.environment import find_runtime, write_runtime
 from captf_runtime.testing.faults import Match, forbidden
-
-__all__ = ["pod"]
 
 
 @pytest.fixture

@@ -10,8 +10,7 @@ from contextlib import closing
 from dataclasses import replace
 
 import pytest
-from tests.integration.runner.test_progress import FLAGS, JOB, RECORD, record
-from tests.integration.runner.test_state import BASE, CONFIG, LINEAGE, TEAM, Pod, pod, state
+from tests.support.runner_pod import BASE, CONFIG, FLAGS, JOB, LINEAGE, RECORD, TEAM, Pod, record, state
 
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import HOST, Sidecar
@@ -20,8 +19,6 @@ from captf_controllers.state.protection import discard
 from captf_runtime.objects import LEASE, SECRET
 from captf_runtime.testing.faults import Match, latency
 from captf_runtime.testing.waiting import eventually
-
-__all__ = ["pod"]
 
 ON_STATE = (*CONFIG, *FLAGS, f"--state-lineage={LINEAGE}")
 NEXT = {"version": 4, "serial": 8, "lineage": LINEAGE, "outputs": {"new": {}}, "resources": []}

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
-from tests.unit.jobs.test_podspec import request
+from tests.support.sample_jobs import request
 
 from captf_controllers.jobs.podspec import build_job
 from captf_controllers.manager.options import ManagerOptions

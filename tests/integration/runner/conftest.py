@@ -1,0 +1,3 @@
+from tests.support.runner_pod import pod
+
+__all__ = ["pod"]
