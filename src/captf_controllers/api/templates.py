@@ -134,4 +134,8 @@ class TerraformMachineTemplateStatus(Wire, frozen=True):
         NodeInfo | None, doc("The platform of the nodes that are created from the template.")
     ] = None
     capacity_source: Annotated[CapacitySource | None, doc("The origin of status.capacity.")] = None
+    image_labels_valid: Annotated[
+        bool | None,
+        doc("Whether the image's labels and their overrides are valid. Absent if the labels were not read."),
+    ] = None
     observed_generation: ObservedGeneration = NOT_OBSERVED

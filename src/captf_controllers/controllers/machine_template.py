@@ -24,6 +24,7 @@ from captf_controllers.api.templates import TerraformMachineTemplateStatus
 from captf_controllers.images.capacity import parse_capacity, parse_node_info
 from captf_controllers.images.registry import CACHE_SECONDS, ImageLabels, ImageQuery, Registry
 from captf_controllers.json_paths import mapping_at
+from captf_controllers.migrations.status_fields import has_valid_image_labels
 from captf_controllers.status.conditions import Conditions
 from captf_controllers.status.events import Events, EventSink
 from captf_controllers.status.observation import Observation
@@ -88,8 +89,7 @@ def _is_resolved(template: Object) -> bool:
     status = mapping_at(template, "status")
     return (
         status.get("observedGeneration") == generation_of(template)
-        and "image" in mapping_at(status, "capacitySource")
-        and Conditions.on(template).is_true(types.CAPACITY_RESOLVED)
+        and has_valid_image_labels(status)
         and _with_default_system(status) == status  # Earlier releases published no default.
     )
 
@@ -113,7 +113,8 @@ def _update_status(
     conditions = Conditions.on(template).set(
         wanted.type, wanted.status, wanted.reason, wanted.message, now=now, generation=generation
     )
-    after = {name: value for name, value in before.items() if name not in (*_FIELDS, "capacitySource")}
+    replaced = (*_FIELDS, "capacitySource", "imageLabelsValid")
+    after = {name: value for name, value in before.items() if name not in replaced}
     after |= to_object(
         TerraformMachineTemplateStatus(conditions=conditions.items, observed_generation=generation)
     )
@@ -175,6 +176,8 @@ def _resolve(template: Object, labels: ImageLabels | None) -> tuple[Object, Obse
     if spec.get("capacity"):
         values["capacitySource"] = values.get("capacitySource", {}) | {"source": "Spec"}
     values = _with_default_system({name: value for name, value in values.items() if value})
+    if labels is not None and not labels.failure:
+        values["imageLabelsValid"] = not problems
     if problems:
         return values, _condition(types.FALSE, reasons.CAPACITY_LABEL_INVALID, " ".join(problems))
     return values, _describe(image, labels, values)

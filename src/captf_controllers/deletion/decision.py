@@ -13,6 +13,10 @@ The order of the checks is part of the product's contract:
 8. A destroy starts.
 
 :func:`decide` covers everything up to the start of a Job, and :func:`decide_blocked` a start that is blocked.
+Two kinds of objects can skip these checks: see :func:`decide_without_owner` and :func:`decide_externally_managed`.
+
+Only this module creates a :class:`Cleanup`, and the manager removes the finalizer of a cluster, machine or pool only
+after one.
 """
 
 from __future__ import annotations
@@ -69,6 +73,27 @@ class Start:
 
 
 Step = Cleanup | AdoptRetained | Wait | Start
+
+
+def decide_without_owner(facts: Facts, state: CheckedState | None) -> Cleanup | None:
+    """Return the cleanup of an object that Cluster API never owned and that has nothing to destroy.
+
+    A pause does not delay it, because `clusterctl move` copies no object without an owner. With None, the deletion
+    takes the usual steps, whose events also name a failed creation or the earlier object that retained the Secrets.
+
+    Args:
+        state: None if the state was not checked.
+    """
+    if facts.dependents or facts.failed_creations or state is None:
+        return None
+    return None if state.has_state or state.hold is not None or state.retained_by else Cleanup("no-state")
+
+
+def decide_externally_managed(facts: Facts) -> Cleanup | Wait:
+    """Return the next step of an externally managed object. Its state is retained, whatever its policy is."""
+    if facts.retain_loses_state:
+        return waits.for_rescue(facts.subject, can_abandon=False)
+    return Cleanup("retained")
 
 
 def decide_before_state(facts: Facts) -> Cleanup | Wait | None:

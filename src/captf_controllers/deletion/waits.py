@@ -19,10 +19,9 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import causes, reasons
 from captf_controllers.api import conditions as types
 from captf_controllers.api.commands import kubectl
-from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.api.labels import RETAINED_FROM_UID
 from captf_controllers.deletion.facts import Facts
-from captf_controllers.jobs.blocker import Blocker, reports_blocker
+from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.jobs.operations import condition_type
 from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH
 from captf_controllers.observe.evidence import (
@@ -33,14 +32,12 @@ from captf_controllers.observe.evidence import (
     TOO_LARGE,
     Dependent,
     Subject,
-    credentials_blocker,
-    missing_inputs_blocker,
 )
 from captf_controllers.observe.holds import StateHold
 from captf_controllers.observe.previous import FailedJob
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.status.conditions import MAX_NOTE_BYTES, legible, next_attempt, sentence
-from captf_controllers.status.observation import Observation, Observations
+from captf_controllers.status.observation import Observation
 from captf_controllers.status.rejections import REJECTION_ADVICE
 
 #: The credential conditions that can block a Job.
@@ -264,7 +261,7 @@ def for_backoff(facts: Facts) -> Wait:
 def for_blocker(
     facts: Facts, operation: Literal["destroy", "restore"], blocker: Blocker, *, abandonable: bool
 ) -> Wait:
-    """Return the wait of a deletion whose Job cannot start. `recorded_blocker` is the inverse of this function."""
+    """Return the wait of a deletion whose Job cannot start."""
     reason, detail, advice = blocker.reason, blocker.detail, ""
     context = deletion_context(facts, abandonable=abandonable)
     if blocker.refusal is not None and operation == "destroy":
@@ -293,29 +290,6 @@ def for_blocker(
         if reason == reasons.WAITING_FOR_DRAIN and facts.abandon_requested and not facts.drain:
             advice = f"The abandon takes effect if a drain lasts {BLOCKED_DRAIN_MINUTES} minutes."
     return wait(facts.subject, reason, blocker.requeue_after, condition, context, advice)
-
-
-def recorded_blocker(subject: Subject, conditions: Observations, operation: str) -> Blocker | None:
-    """Return the blocker that stopped the controller's last attempt to start a Job of a terminating object.
-
-    Only an attempt shows whether a Job can start, so `captf` reports this result and does not repeat the checks.
-    """
-    deleting, job = conditions.get(types.DELETING), conditions.get(condition_type(operation))
-    if deleting is not None and deleting.cause in (causes.NO_CREDENTIALS, TERMINATING, *DESTROY_HOLDS):
-        return Blocker(deleting.cause, deleting.detail)
-    if job is None or job.job or job.status == types.TRUE:
-        return None
-    if job.reason == reasons.IDENTITY_NOT_ALLOWED and (identity := conditions.get(types.IDENTITY_ALLOWED)):
-        return credentials_blocker(identity)
-    if job.cause == NO_INPUTS:
-        return missing_inputs_blocker(subject)
-    if job.cause in (causes.UNKNOWN_FAILURE, causes.RESOURCES_MISSING):
-        return None  # The backoff after a Job that has run, but whose name is no longer known.
-    if job.reason == reasons.WAITING_FOR_DRAIN and subject.kind == TERRAFORM_MACHINE.kind:
-        return None  # Not the result of an attempt: the decision itself waits for the drain of a machine.
-    waiting = job.status == types.UNKNOWN and reports_blocker(job)
-    blocked = waiting or job.reason in (reasons.DESTROY_FAILED, TOO_LARGE)
-    return Blocker(job.reason, job.finding, cause=job.cause) if blocked else None
 
 
 def for_rejected_start(subject: Subject, operation: str, why: str, context: Context) -> Wait:

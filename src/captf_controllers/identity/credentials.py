@@ -30,6 +30,7 @@ from captf_controllers.identity.mirror import (
 from captf_controllers.identity.pod_references import Copies, Reference, secret_or_copy
 from captf_controllers.identity.protection import deleted_message
 from captf_controllers.identity.reference import is_local_secret
+from captf_controllers.migrations.status_fields import observed_generation_of_identity
 from captf_controllers.rbac.runner_access import ForeignBinding, ensure_runner_access
 from captf_controllers.status.events import Events
 from captf_controllers.status.observation import Observation
@@ -299,8 +300,7 @@ def _edited_while_terminating(identity: Object) -> bool:
     status of a terminating identity, and the deletion itself increments the generation by one.
     """
     status = status_of(identity, TerraformClusterIdentityStatus)
-    observed = max((condition.observed_generation or 1 for condition in status.conditions or ()), default=1)
-    return is_deleting(identity) and generation_of(identity) > observed + 1
+    return is_deleting(identity) and generation_of(identity) > observed_generation_of_identity(status) + 1
 
 
 def _read_source(client: Verbs, spec: TerraformClusterIdentitySpec) -> Object | None:

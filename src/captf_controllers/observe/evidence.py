@@ -28,13 +28,15 @@ from captf_controllers.jobs.stuck import StopSignals
 from captf_controllers.ledger import storage
 from captf_controllers.ledger.encoding import annotations_to_remove
 from captf_controllers.ledger.model import Ledger
+from captf_controllers.migrations.status_fields import with_typed_fields
 from captf_controllers.observe.holds import StateHold
-from captf_controllers.observe.previous import FailedJob, read_previous, without_earlier_deletion
+from captf_controllers.observe.previous import FailedJob, read_previous
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.state.lock import Lock, LockKind
 from captf_controllers.state.missing import missing_in
 from captf_controllers.state.parsing import State
 from captf_controllers.state.restore import RestoreEvaluation, StateEdit, parse_edit
+from captf_controllers.status.conditions import without_earlier_deletion
 from captf_controllers.status.observation import Observation
 from captf_runtime.objects import (
     Object,
@@ -149,10 +151,10 @@ class Evidence:
         self.mutable = kind in MUTABLE_KINDS
         self.spec = cast(WorkspaceSpec, spec_of(obj, RESOURCES[kind].spec))
         status = cast(WorkspaceStatus, status_of(obj, RESOURCES[kind].status or WorkspaceStatus))
-        self.status = without_earlier_deletion(
-            self.owner, status, creation_timestamp_of(obj), deleting=self.deleting
-        )
-        self.previous = read_previous(self.owner, self.status)
+        self.status = with_typed_fields(obj, status)
+        self.previous = read_previous(obj, self.status)
+        if self.previous.deletion is None:
+            self.status = without_earlier_deletion(self.owner, self.status)
         self.ledger = storage.from_object(self.owner, obj, state_checked=self.previous.state_checked)
 
     def annotation(self, key: str) -> str | None:

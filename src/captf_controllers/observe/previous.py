@@ -1,28 +1,32 @@
-"""Reads what earlier reconciles recorded in an object's status into typed facts.
+"""Reads the facts that earlier reconciles recorded in `status.pause`, `status.deletion` and `status.lastObserved`.
 
-A few observations cannot be repeated, such as "the Cluster was paused when its Machine disappeared". Every release
-stores them in the conditions. This is the only module that reads conditions for a decision, so the way in which a
-situation is reported can change without changing a decision, as long as `read_previous` returns the same facts.
+A few observations cannot be repeated, such as "the Cluster was paused when its Machine disappeared". The fields are
+written in one patch with the conditions, so a crash loses both or neither. A move, and most restores, drop the status.
+Every decision is therefore safe with the defaults, or uses the ledger too.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
-import msgspec
-
-from captf_controllers.api import conditions as types
-from captf_controllers.api import names, reasons
-from captf_controllers.api.kinds import CLUSTER
-from captf_controllers.api.owner import Owner
-from captf_controllers.api.workspace import WorkspaceStatus
-from captf_controllers.identity.credentials import REFUSALS
+from captf_controllers import delays
+from captf_controllers.api import reasons
+from captf_controllers.api.workspace import (
+    DeletionStatus,
+    DestroyResult,
+    LastObserved,
+    PauseStatus,
+    WorkspaceStatus,
+)
+from captf_controllers.jobs.blocker import Blocker
+from captf_controllers.migrations.status_fields import with_typed_fields
 from captf_controllers.observe.side_effects import SideEffect
-from captf_controllers.status.observation import Moves, Observation, stored_observations
-
-_ABSENT = Observation("", types.UNKNOWN, "")
+from captf_controllers.status.observation import Moves, Observation, stored_moves
+from captf_runtime.objects import is_deleting, uid_of
+from captf_runtime.resources import status_of
 
 
 class FailedJob(NamedTuple):
@@ -52,90 +56,96 @@ class Previous:
     paused: bool = False
     #: When the last pause began or ended, or None before the first reconcile.
     pause_changed_at: datetime | None = None
-    #: When the controller first saw the Cluster paused, or None if it was last seen unpaused.
+    #: The start of a pause during which the Cluster was paused, or None if it was last seen unpaused.
     cluster_paused_since: datetime | None = None
-    #: When the controller first saw the deletion, or None if it has not seen it.
-    deleting_since: datetime | None = None
-    #: The move, restore or uninstall that was found to have caused the deletion.
+    #: The record of this object's own deletion, or None if the controller has not seen that.
+    deletion: DeletionStatus | None = None
+    #: The move, restore or uninstall that was found to have caused the deletion. It also counts if a restore has
+    #: brought it back from an earlier object, because it can only hold a destroy.
     side_effect: SideEffect | None = None
+    #: The object was ready.
+    ready: bool = False
     #: The identity was missing or did not allow the namespace.
     identity_denied: bool = False
     #: A reconcile has tried to read the state.
     state_checked: bool = False
     #: The state was lost, unreadable or incomplete.
     state_held: bool = False
-    #: The results of the last destroy Job, which outlive the Job and its pod.
-    destroy_succeeded: bool = False
-    failed_destroy: FailedJob | None = None
     #: The description of the drift that is not remediated yet, or None if there is none.
     drift: str | None = None
-    #: The last health of the infrastructure, such as `InstancePending`, and the module's redacted message.
+    #: The last health of the infrastructure, such as `InstancePending`.
     health: str = ""
-    health_message: str = ""
     #: A Secret or ConfigMap of `spec.outputs` may exist.
     outputs_published: bool = False
     #: The autoscaling mode of a pool, such as `ReplicasManagedByModule`.
     autoscaling: str = ""
 
+    @property
+    def deleting_since(self) -> datetime | None:
+        """When the controller first saw the deletion, or None if it has not seen it."""
+        return self.deletion.observed_at if self.deletion else None
 
-def without_earlier_deletion(
-    owner: Owner, status: WorkspaceStatus, created: datetime | None, *, deleting: bool
-) -> WorkspaceStatus:
-    """Remove the conditions that a restore brought back from the deletion of an earlier object. This function is pure.
+    @property
+    def destroy_succeeded(self) -> bool:
+        """True if the last destroy Job succeeded. The record outlives the Job."""
+        return self._destroy is not None and self._destroy.outcome == "Succeeded"
 
-    `Deleting` would count as an accepted request, and the result of a destroy as the result of this object's destroy.
+    @property
+    def failed_destroy(self) -> FailedJob | None:
+        """The last destroy Job if it failed, with the error from its pod."""
+        if (destroy := self._destroy) is None or destroy.outcome != "Failed":
+            return None
+        return FailedJob(
+            destroy.job or "",
+            destroy.reason or reasons.DESTROY_FAILED,
+            destroy.error or "",
+            destroy.cause or "",
+            stored_moves(destroy.moved_providers),
+        )
+
+    @property
+    def _destroy(self) -> DestroyResult | None:
+        return self.deletion.destroy if self.deletion else None
+
+    def blocker(self, operation: str) -> Blocker | None:
+        """Return the blocker that stopped the controller's last attempt to start this Job of a terminating object.
+
+        Only an attempt shows whether a Job can start, so `captf` reports this result and does not repeat the checks.
+        """
+        stored = self.deletion.blocker if self.deletion else None
+        if stored is None or stored.operation != operation:
+            return None
+        delay = delays.RETRY.cap if stored.reason == reasons.DURABLE_INPUTS_MISSING else delays.GATE
+        return Blocker(
+            stored.reason, stored.detail, delay, refusal=stored.identity_denial, cause=stored.cause or ""
+        )
+
+
+def read_previous(obj: Mapping[str, Any], status: WorkspaceStatus | None = None) -> Previous:
+    """Return the facts in the status of a cluster, machine or pool, of any release. This function is pure.
+
+    Args:
+        status: the object's status, if the caller has already decoded it.
+
+    Raises:
+        ObjectShapeError: the status is malformed.
     """
-    conditions = status.conditions or ()
-    seen = next((one for one in conditions if (one.type, one.status) == (types.DELETING, types.TRUE)), None)
-    if seen is None:
-        return status
-    since = seen.last_transition_time
-    if deleting and (created is None or since is None or since >= created):
-        return status
-    outdated = {types.DELETING}
-    result = stored_observations(status).get(types.APPLY_JOB_SUCCEEDED, _ABSENT)
-    if names.job_op(owner.kind, owner.name, result.job) == "destroy":
-        outdated.add(types.APPLY_JOB_SUCCEEDED)
-    kept = tuple(one for one in conditions if one.type not in outdated)
-    return msgspec.structs.replace(status, conditions=kept)
-
-
-def read_previous(owner: Owner, status: WorkspaceStatus) -> Previous:
-    """Return the facts in a status that this or any earlier release wrote. This function is pure."""
-    stored = stored_observations(status)
-    changed_at = {one.type: one.last_transition_time for one in status.conditions or ()}
-    true_since = {
-        one.type: one.last_transition_time for one in status.conditions or () if one.status == types.TRUE
-    }
-    paused, health = stored.get(types.PAUSED, _ABSENT), stored.get(types.INFRASTRUCTURE_HEALTHY, _ABSENT)
-    result = stored.get(types.APPLY_JOB_SUCCEEDED, _ABSENT)
+    status = with_typed_fields(obj, status or status_of(obj, WorkspaceStatus))
+    pause, observed = status.pause or PauseStatus(), status.last_observed or LastObserved()
+    deletion = status.deletion or DeletionStatus()
+    side_effect = deletion.side_effect
     return Previous(
-        paused=types.PAUSED in true_since,
-        pause_changed_at=changed_at.get(types.PAUSED),
-        cluster_paused_since=true_since.get(types.PAUSED) if paused.cause == CLUSTER.kind else None,
-        deleting_since=true_since.get(types.DELETING),
-        side_effect=SideEffect(paused.reason, paused.message)
-        if paused.reason in reasons.SIDE_EFFECTS
-        else None,
-        identity_denied=stored.get(types.IDENTITY_ALLOWED, _ABSENT).reason in REFUSALS,
-        state_checked=types.STATE_READABLE in stored,
-        state_held=stored.get(types.STATE_READABLE, _ABSENT).status == types.FALSE,
-        destroy_succeeded=(result.status, result.reason) == (types.TRUE, reasons.DESTROY_SUCCEEDED),
-        failed_destroy=_failed_destroy(owner, status, result),
-        drift=stored[types.DRIFT_DETECTED].finding if types.DRIFT_DETECTED in true_since else None,
-        health=health.reason,
-        health_message=health.message,
-        outputs_published=types.OUTPUTS_PUBLISHED in stored,
-        autoscaling=stored.get(types.AUTOSCALING_ACTIVE, _ABSENT).reason,
+        paused=bool(pause.paused),
+        pause_changed_at=pause.changed_at,
+        cluster_paused_since=pause.changed_at if pause.by_cluster else None,
+        deletion=deletion if is_deleting(obj) and deletion.uid == uid_of(obj) else None,
+        side_effect=SideEffect(side_effect.reason, side_effect.message) if side_effect else None,
+        ready=bool(observed.ready),
+        identity_denied=bool(observed.identity_denied),
+        state_checked=observed.state is not None,
+        state_held=observed.state == "Held",
+        drift=observed.drift,
+        health=observed.health or "",
+        outputs_published=bool(observed.outputs_published),
+        autoscaling=observed.autoscaling or "",
     )
-
-
-def _failed_destroy(owner: Owner, status: WorkspaceStatus, result: Observation) -> FailedJob | None:
-    """Return the destroy Job whose failure the status reports, even if a restore has run since."""
-    failed = (
-        result.status == types.FALSE
-        and status.last_run is not None
-        and status.last_run.operation in ("destroy", "restore")
-        and names.job_op(owner.kind, owner.name, result.job) == "destroy"
-    )
-    return FailedJob.of(result) if failed else None

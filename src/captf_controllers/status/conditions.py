@@ -12,10 +12,12 @@ from typing import Final, NamedTuple
 import msgspec
 
 from captf_controllers.api import conditions as types
-from captf_controllers.api import reasons
+from captf_controllers.api import names, reasons
 from captf_controllers.api.catalog import Is
 from captf_controllers.api.conditions import FALSE, TRUE, UNKNOWN, Status
-from captf_controllers.status.observation import Observation
+from captf_controllers.api.owner import Owner
+from captf_controllers.api.workspace import WorkspaceStatus
+from captf_controllers.status.observation import Observation, stored_observations
 from captf_runtime.resources.conditions import Condition
 from captf_runtime.resources.conditions import Conditions as Conditions
 from captf_runtime.resources.conditions import clamp as clamp
@@ -53,6 +55,21 @@ def in_stored_order(conditions: Conditions) -> tuple[Condition, ...]:
 
 def _rank(type_: str) -> int:
     return {types.READY: 0, types.PAUSED: 2, types.DELETING: 3}.get(type_, 1)
+
+
+def without_earlier_deletion(owner: Owner, status: WorkspaceStatus) -> WorkspaceStatus:
+    """Remove the conditions that a restore brought back from the deletion of an earlier object.
+
+    Call this only if the object has no `status.deletion` of its own.
+    """
+    conditions = Conditions.of(status.conditions)
+    if not conditions.is_true(types.DELETING):
+        return status
+    conditions = conditions.without(types.DELETING)
+    result = stored_observations(status).get(types.APPLY_JOB_SUCCEEDED)
+    if result is not None and names.job_op(owner.kind, owner.name, result.job) == "destroy":
+        conditions = conditions.without(types.APPLY_JOB_SUCCEEDED)
+    return msgspec.structs.replace(status, conditions=conditions.items)
 
 
 def changed(before: Observation | None, after: Observation | Condition) -> bool:

@@ -14,7 +14,6 @@ from __future__ import annotations
 from typing import Final
 
 from captf_controllers.api.finalizers import finalizer_of
-from captf_controllers.api.owner import Owner
 from captf_controllers.api.workspace import WorkspaceStatus
 from captf_controllers.ledger.marks import APPLY_EVIDENCE, WITHOUT_COPY
 from captf_controllers.observe.previous import read_previous
@@ -51,7 +50,7 @@ def _only_records(obj: Object) -> list[str]:
     After a restore or a move, the status is empty until the owner is verified, so it does not show such a state.
     """
     status = status_of(obj, WorkspaceStatus)
-    may_lack_state = not status.state_secret_suffix or read_previous(Owner.of(obj), status).state_held
+    may_lack_state = not status.state_secret_suffix or read_previous(obj, status).state_held
     keys = _RECORDS if may_lack_state else WITHOUT_COPY
     return [key for key in keys if key in annotations_of(obj)]
 

@@ -456,3 +456,15 @@ def test_active_job_of_an_earlier_object_does_not_block_the_destroy(case: Case) 
     active = {"name": job, "operation": "apply", "attempt": 1}
     case.patch({"status": {"activeJob": active}}, subresource="status")
     run_steps(case, do.delete, reconcile.starts("destroy"))
+
+
+def test_destroy_of_an_earlier_object_does_not_become_part_of_a_new_deletion(machine_case: Case) -> None:
+    """A restore writes the status while the cache still shows the object without it."""
+    case = machine_case
+    run_steps(case, given.provisioned, do.delete, inject.stale_cached_object)
+    restored = {"uid": "earlier", "destroy": {"outcome": "Succeeded"}}
+    case.patch({"status": {"deletion": restored}}, subresource="status")
+    case.harness.hold_run_lease(case.kind, case.name, "captf-of-another")
+    case.reconcile()
+    deletion = case.status["deletion"]
+    assert (deletion["uid"], deletion.get("destroy")) == (case.uid, None)

@@ -6,15 +6,13 @@
 from __future__ import annotations
 
 import base64
-import functools
 import gzip
 import json
-import lzma
 from collections.abc import Iterator
-from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from tests.integration.stored_data.recordings import load, recording
 from tests.support import state_secrets
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case, CaseNamedProd, arguments_of
@@ -26,47 +24,22 @@ from tests.support.steps import Step, do
 
 from captf_controllers.api import labels
 from captf_controllers.api.annotations import REMEDIATE_MACHINE, SKIP_REMEDIATION
-from captf_controllers.api.kinds import ALL_KINDS, MACHINE, OWNER_KINDS, TERRAFORM_PLAN
+from captf_controllers.api.kinds import MACHINE, TERRAFORM_PLAN
 from captf_runtime.objects import (
-    JOB,
-    LEASE,
-    NAMESPACE,
-    POD,
-    ROLE_BINDING,
     SECRET,
-    SERVICE_ACCOUNT,
     Object,
     annotations_of,
     is_deleting,
     labels_of,
     name_of,
-    parse_time,
 )
 
 #: `test_first_releases.py` covers the other two, whose recordings have other situations.
 VERSIONS = [version for version in RELEASES if version not in ("v0.1.0", "v0.4.1")]
-CORE_KINDS = (JOB, LEASE, NAMESPACE, POD, ROLE_BINDING, SECRET, SERVICE_ACCOUNT)
-KIND_BY_NAME = {kind.kind: kind for kind in (*ALL_KINDS, *OWNER_KINDS.values(), *CORE_KINDS)}
-
-
-@functools.cache
-def recording(version: str) -> dict[str, Object]:
-    return json.loads(lzma.decompress(Path(__file__).with_name(f"{version}.json.xz").read_bytes()))
 
 
 def since(version: str) -> list[str]:
     return VERSIONS[VERSIONS.index(version) :]
-
-
-def load(harness: Harness, version: str, situation: str) -> None:
-    """Store the recorded objects exactly as etcd had them, and set the clock to the time of the recording."""
-    recorded, store = recording(version)[situation], harness.server.objects
-    for kind in KIND_BY_NAME.values():
-        for obj in store.items(kind):
-            store.remove(kind, obj)
-    for obj in recorded["objects"]:
-        store.put(KIND_BY_NAME[obj["kind"]], obj)
-    harness.clock.set(parse_time(recorded["now"]))
 
 
 @pytest.fixture(

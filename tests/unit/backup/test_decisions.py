@@ -251,9 +251,12 @@ def test_control_plane_is_the_object_that_the_cluster_names(version: Object) -> 
 # Deletions
 
 
-def deleted(kind: Kind, *owners: Object, true: tuple[str, ...] = ("Deleting",), **metadata: object) -> Object:
+def deleted(
+    kind: Kind, *owners: Object, seen: bool = True, paused: bool = False, **metadata: object
+) -> Object:
     obj = make(kind, "a", *owners, finalizers=[finalizer_of(kind.kind)], **TERMINATING, **metadata)
-    return obj | {"status": {"conditions": [{"type": type_, "status": "True"} for type_ in true]}}
+    deletion = {"uid": obj["metadata"]["uid"], "observedAt": "2026-01-01T00:00:00Z"} if seen else None
+    return obj | {"status": {"lastObserved": {}, "deletion": deletion, "pause": {"paused": paused}}}
 
 
 def machine_of_a(**metadata: object) -> Object:
@@ -284,8 +287,8 @@ DELETIONS = {
         [],
     ),
     "draining": ([OLD_MACHINE, make(TERRAFORM_MACHINE, "a", OLD_MACHINE)], [], ["Machine"]),
-    "manager was down": ([OLD_MACHINE, deleted(TERRAFORM_MACHINE, OLD_MACHINE, true=())], [], ["Machine"]),
-    "side effect": ([deleted(TERRAFORM_MACHINE, true=("Deleting", "Paused"))], [], ["TerraformMachine"]),
+    "manager was down": ([OLD_MACHINE, deleted(TERRAFORM_MACHINE, OLD_MACHINE, seen=False)], [], ["Machine"]),
+    "side effect": ([deleted(TERRAFORM_MACHINE, paused=True)], [], ["TerraformMachine"]),
     "move": ([deleted(TERRAFORM_MACHINE, annotations={keys.DELETE_FOR_MOVE: ""})], [], ["TerraformMachine"]),
     "namespace": (
         [make(NAMESPACE, "team", **TERMINATING), deleted(TERRAFORM_CLUSTER)],

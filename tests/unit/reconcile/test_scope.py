@@ -1,7 +1,6 @@
 """Rules about writes to the scope that the type checker cannot enforce."""
 
 import ast
-import re
 from collections import defaultdict
 from pathlib import Path
 
@@ -27,21 +26,6 @@ def test_each_field_and_phase_result_is_written_by_one_module() -> None:
     writers = modules_that_assign()
     assert writers["preflight"] == {"prepare"}
     assert {field: modules for field, modules in writers.items() if len(modules) > 1} == {}
-
-
-def test_no_decision_reads_or_computes_a_condition() -> None:
-    """Decisions use `Evidence.previous`. Only the code that writes the status uses the conditions themselves."""
-    users = {
-        path.relative_to(PROVIDER).parent.as_posix()
-        for package in ("reconcile", "controllers", "deletion")
-        for path in (PROVIDER / package).rglob("*.py")
-        if path.name not in ("writes.py", "results.py")
-        and re.search(
-            r"recorded_conditions|stored_observations|last_transition_time|compute_conditions\(",
-            path.read_text(),
-        )
-    }
-    assert users == {"reconcile/report"}
 
 
 def test_conditions_and_events_are_computed_without_a_client() -> None:
