@@ -68,6 +68,7 @@ _FACTS: Final = {
     "is_pool": ("the object is a pool", "the object is not a pool"),
     "no_backup": ("no backup is usable", "a backup is usable"),
     "namespace_terminating": ("the namespace is terminating", "the namespace is not terminating"),
+    "restore_unfinished": ("a restore has left the Cluster paused", "no restore is unfinished"),
     "retain_loses_state": ("a terminating namespace would delete the state", "no state would be lost"),
 }
 _PRINTED: Final = "# captf why prints the command"

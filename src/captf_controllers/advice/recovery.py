@@ -29,7 +29,7 @@ PLACEHOLDERS: Final = frozenset(
     {
         # The object and its owners
         "kind", "namespace", "name", "uid", "cluster_label", "terraform_cluster", "owner_kind", "owner_resource",
-        "owner_name", "paused_cluster", "paused_itself", "can_replace",
+        "owner_name", "paused_cluster", "paused_itself", "restore_unfinished", "can_replace",
         # Jobs
         "job", "operation", "logged_job", "saved_job", "pod_started", "pod_pending", "in_backoff", "lease",
         "lease_holder", "stranded_node", "plan", "can_check", "can_remediate", "failed_addresses",
@@ -750,12 +750,27 @@ OPT_IN_ACCOUNT = Option(
     kubectl("label", "serviceaccount", "$namespace", "$account", f"{labels.RUNNER}=true --overwrite"),
     destroying="allow the destroy to run as ServiceAccount $account",
 )
+_UNPAUSE_CLUSTER: Final = _patch({"spec": {"paused": False}}, "clusters.cluster.x-k8s.io", "$paused_cluster")
 UNPAUSE = (
     Option(
+        "repeat captf restore with the same file, which prints why it has left the Cluster paused, or resumes it",
+        destroying="repeat captf restore with the same file, which prints why it has left the Cluster paused, or "
+        "resumes it and lets the destroy start",
+        when="restore_unfinished",
+    ),
+    Option(
+        "unpause the whole Cluster, only if you accept the risks that captf restore has printed",
+        _UNPAUSE_CLUSTER,
+        destroying="unpause the whole Cluster and destroy this object's infrastructure, only if you accept the risks "
+        "that captf restore has printed",
+        when="restore_unfinished",
+    ),
+    Option(
         "unpause the whole Cluster, unless it was moved or restored to another management cluster",
-        _patch({"spec": {"paused": False}}, "clusters.cluster.x-k8s.io", "$paused_cluster"),
+        _UNPAUSE_CLUSTER,
         destroying="unpause the whole Cluster and destroy this object's infrastructure, unless the Cluster was moved "
         "or restored to another management cluster",
+        unless="restore_unfinished",
     ),
     Option(
         "unpause this object",

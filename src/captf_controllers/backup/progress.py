@@ -59,6 +59,12 @@ def is_incomplete(obj: Object) -> bool:
     return is_a(obj, CLUSTER) and annotations_of(obj).get(RESTORE_PROGRESS, "").endswith(f"/{Phase.CREATING}")
 
 
+def is_unfinished(cluster: Object) -> bool:
+    """Return whether a restore of any backup has created a Cluster, but has not found that its Nodes match."""
+    recorded = annotations_of(cluster).get(RESTORE_PROGRESS, "")
+    return recorded.endswith((f"/{Phase.CREATING}", f"/{Phase.COMPARING}"))
+
+
 @dataclass(frozen=True, slots=True)
 class EarlierRestore:
     """How far earlier restores of the same backup have got.

@@ -76,6 +76,8 @@ def deletion_progress(owner: Object) -> Iterator[str]:
     """Yield the sentences that say what the deletion of a Cluster, Machine or MachinePool waits for."""
     deleting = owner_condition(owner, "Deleting")
     if detail := deleting.get("message") or deleting.get("reason"):
+        if str(detail).startswith("* ") and (reason := deleting.get("reason")):
+            detail = f"{reason}: {detail}"  # A bare list of objects does not say what happens to them.
         yield f"Cluster API reports: {legible(str(detail))}"
     if hooks := deletion_hooks(owner):
         yield f"These hooks block the deletion until their controllers remove them: {', '.join(hooks)}."

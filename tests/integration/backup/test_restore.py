@@ -215,6 +215,23 @@ def test_cluster_stays_paused_until_its_nodes_can_be_read(site: Site) -> None:
     assert not site.is_paused
 
 
+def test_why_leads_back_to_the_restore_that_has_left_a_cluster_paused(site: Site) -> None:
+    def first_option() -> str:
+        site.reconcile()
+        diagnosis = json.loads(site.captf("why", *M1, "-n", TEAM, "-o", "json").stdout)
+        (paused,) = [one for one in diagnosis["findings"] if one["code"] == "Paused"]
+        return str(paused["exits"][0]["purpose"])
+
+    site.back_up()
+    site.lose()
+    site.harness.server.faults.add(Match("list", "nodes"), faults.forbidden(), times=1)
+    site.restore(expect=3)
+    assert first_option().startswith("repeat captf restore")
+    site.restore()
+    site.harness.client.patch(CLUSTER, "prod", {"spec": {"paused": True}}, TEAM)
+    assert first_option().startswith("unpause the whole Cluster, unless it was moved")
+
+
 def test_printed_command_continues_a_restore_from_a_pipe(site: Site) -> None:
     client = site.harness.client
     client.patch(MACHINE, "m1", {"metadata": {"finalizers": ["machine.cluster.x-k8s.io"]}}, TEAM)

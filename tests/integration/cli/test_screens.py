@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from collections.abc import Iterator
 from datetime import UTC, datetime
+from pathlib import Path
 from xml.etree import ElementTree
 
 import pytest
@@ -19,7 +20,7 @@ from captf_controllers.cli.screens import canvas, top
 from captf_controllers.cli.target import Target
 from captf_controllers.cli.why import layout
 from captf_runtime.objects import JOB, name_of
-from captf_runtime.testing.faults import Match, forbidden
+from captf_runtime.testing.faults import Match, error, forbidden
 
 
 @pytest.fixture
@@ -47,6 +48,21 @@ def test_top_lists_objects_that_need_attention_first(captf: CommandLine) -> None
     # The past approval is no finding.
     (finding,) = captf.run("why", "tfc/prod", "-o", "json").json["findings"]
     assert "12 of 40 resources" in finding["message"]
+
+
+def test_empty_top_suggests_all_namespaces_only_if_it_has_read_one(harness: Harness, tmp_path: Path) -> None:
+    harness.reset()
+    captf = CommandLine(harness, harness.server.kubeconfig(tmp_path / "config"))
+    assert f"no objects in namespace {TEAM} (use -A for all namespaces)" in captf.run("top").text
+    assert "no objects in any namespace\n" in captf.run("top", "-A").text
+
+
+@pytest.mark.parametrize("words", [("top", "-A"), ("why", "tfc/prod"), ("timeline", "tfc/prod")])
+def test_commands_report_that_captf_is_not_installed(captf: CommandLine, words: tuple[str, ...]) -> None:
+    captf.harness.server.faults.add(Match(resource="terraformclusters"), error(404, "NotFound"))
+    answer = captf.run(*words)
+    assert answer.code == 1
+    assert "does not serve terraformclusters.infrastructure.cluster.x-k8s.io: install CAPTF" in answer.text
 
 
 @pytest.mark.parametrize(
@@ -96,14 +112,15 @@ def test_live_top_updates_from_watches_without_listing_again(
     ("clusters", "hidden"), [(1, "9994 more objects"), (100, "9996 more objects, 95 more clusters")]
 )
 def test_one_problem_on_ten_thousand_objects_does_not_hide_another(clusters: int, hidden: str) -> None:
-    many, error = Classification("attention", "StateLost"), "an error of some length " * 3
+    many = Classification("attention", "StateLost")
+    summary = "an error of some length " * 3
     rows = [top.Row((TEAM, f"c{n % clusters}"), Target(MACHINE, f"m{n}"), many) for n in range(10_000)]
     rows.append(
-        top.Row((TEAM, "small"), Target(MACHINE, "other"), Classification("failed", "ApplyFailed", error))
+        top.Row((TEAM, "small"), Target(MACHINE, "other"), Classification("failed", "ApplyFailed", summary))
     )
     lines = [canvas.as_text(line, 80) for line in top.screen(rows, datetime.now(UTC), 20, 80)]
     assert (len(lines), lines[3]) == (20, f"{TEAM}/c0  {10_000 // clusters} attention")
-    assert f"    {error.strip()}" in lines
+    assert f"    {summary.strip()}" in lines
     assert f"and {hidden}:" in lines[-1]
 
 

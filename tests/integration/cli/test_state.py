@@ -194,7 +194,8 @@ def test_restore_of_a_live_object_previews_and_replaces_the_state(captf: Command
         (
             Scenario(given.held_deletion),
             "succeeded",
-            "The current state is missing.|Serial 1 is restored.\nThe destroy starts next",
+            "The current state is missing.|Serial 1 is restored.\nThe destroy starts next|"
+            f"run captf top -n {TEAM}.",
         ),
         (Scenario(given.held_deletion), "failed", "the restore of serial 1 is not retried automatically"),
         (

@@ -103,7 +103,9 @@ def test_unavailable_cluster_also_names_waiting_machines_but_failures_first(
         set_owner_status(harness, KIND, name, BOOTING)
     assert len(findings(captf, "tfc/prod")["MachinesUnhealthy"]["message"].splitlines()) == 1
     set_cluster_status(harness, {"conditions": [condition("Available", "False", "NotAvailable")]})
-    first, second, *_, last = findings(captf, "tfc/prod")["MachinesUnhealthy"]["message"].splitlines()
+    found = findings(captf, "tfc/prod")["MachinesUnhealthy"]
+    assert found["title"] == "1 machine or pool needs attention, and 5 machines or pools are waiting"
+    first, second, *_, last = found["message"].splitlines()
     assert first.startswith("TerraformMachine m5: ")
     assert second == "TerraformMachine m0: its Node has not joined the cluster"
     assert last == "1 more are not shown."

@@ -193,10 +193,10 @@ def show(connection: Connection, namespace: str, output: str, *, once: bool) -> 
         print_document(json.dumps(document, indent=2), output)
     elif is_terminal:
         width = shutil.get_terminal_size().columns
-        lines = [*_banner(warnings), *screen(rows, now, width=width), *notes]
+        lines = [*_banner(warnings), *screen(rows, now, width=width, namespace=namespace), *notes]
         draw([part for line in lines for part in wrapped(line, width)], output)
     else:
-        draw([*_banner(warnings), *screen(rows, now), *notes], output)
+        draw([*_banner(warnings), *screen(rows, now, namespace=namespace), *notes], output)
 
 
 def read(connection: Connection, namespace: str) -> list[Row]:
@@ -270,7 +270,7 @@ def follow(connection: Connection, namespace: str) -> None:
             footer, rows = _footer(cache), fleet.rows(clock.now())
             begun = rows or cache.has_synced()
             if begun:
-                lines += screen(rows, clock.now(), height - 2 - len(lines) - len(notes), width)
+                lines += screen(rows, clock.now(), height - 2 - len(lines) - len(notes), width, namespace)
                 lines += notes
             frame = "".join(
                 f"\x1b[2K{as_text(line, width, colour=in_colour())}\n" for line in (*lines, footer)
@@ -327,8 +327,13 @@ def _footer(cache: Cache) -> Line:
     return [Span("Run captf why KIND/NAME -n NAMESPACE for details. Press q or Ctrl-C to quit.", "faint")]
 
 
-def screen(rows: Sequence[Row], now: datetime, height: int = sys.maxsize, width: int = _WIDE) -> list[Line]:
-    """Render one line per cluster and per object that is not ready, limited to the ``height`` most urgent."""
+def screen(
+    rows: Sequence[Row], now: datetime, height: int = sys.maxsize, width: int = _WIDE, namespace: str = ""
+) -> list[Line]:
+    """Render one line per cluster and per object that is not ready, limited to the ``height`` most urgent.
+
+    ``namespace`` is where the rows were read, or "" for all namespaces.
+    """
     counts: defaultdict[tuple[str, str], Counter[State]] = defaultdict(Counter)
     listed = []
     for row in rows:
@@ -336,9 +341,8 @@ def screen(rows: Sequence[Row], now: datetime, height: int = sys.maxsize, width:
         if row.status.state != "ready":
             listed.append(row)
     listed.sort(key=Row.order)
-    total = _counts(sum(counts.values(), Counter[State]())) or [
-        Span("  no objects (use -A for all namespaces)")
-    ]
+    scope = f"namespace {namespace} (use -A for all namespaces)" if namespace else "any namespace"
+    total = _counts(sum(counts.values(), Counter[State]())) or [Span(f"  no objects in {scope}")]
     room, tall = max(height - 4, 0), width < _WIDE
     shown = _fitting(listed, room, tall)
     heads = [Span(head, "faint") for head in ("  OBJECT", "STATE", "AGE", "RETRY", "" if tall else "DETAILS")]

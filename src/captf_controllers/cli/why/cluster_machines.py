@@ -6,7 +6,7 @@ A user knows the name of the cluster, but not the generated names of its machine
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from typing import Final, NamedTuple
 
 from captf_controllers.advice.classification import Classification, classify, classify_machine, machine_name
@@ -61,16 +61,31 @@ def failing_machines(inspection: Inspection) -> Iterator[Finding]:
         f"captf why {one.kind.kind.lower()} {name_of(one.obj)} -n {inspection.namespace}" for one in named
     )
     replacements = (manual_replacement(one.obj, one.machine, cluster) for one in named)
-    subject = "1 machine or pool needs" if len(found) == 1 else f"{len(found)} machines or pools need"
     yield Finding(
         "MachinesUnhealthy",
-        f"{subject} attention",
+        _title(found),
         "\n".join(lines),
         options=(
             RecoveryOption("see the details and the next steps", tuple(commands)),
             *filter(None, replacements),
         ),
     )
+
+
+def _title(entries: Sequence[_Entry]) -> str:
+    """Count the problems and the waits separately, because a wait needs no attention."""
+    problems = sum(one.statuses[0].is_problem for one in entries)
+    waits = len(entries) - problems
+    clauses = []
+    if problems:
+        clauses.append(_clause(problems, "needs attention", "need attention"))
+    if waits:
+        clauses.append(_clause(waits, "is waiting", "are waiting"))
+    return ", and ".join(clauses)
+
+
+def _clause(count: int, singular: str, plural: str) -> str:
+    return f"1 machine or pool {singular}" if count == 1 else f"{count} machines or pools {plural}"
 
 
 def _entries(inspection: Inspection, *, waits_count: bool) -> Iterator[_Entry]:
