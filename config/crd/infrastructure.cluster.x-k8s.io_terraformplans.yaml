@@ -168,6 +168,17 @@ spec:
                       minLength: 1
                     maxItems: 50
                     x-kubernetes-list-type: atomic
+                  taintedVms:
+                    description: The addresses of the VMs in vms that the plan replaces because their creation has
+                      failed.
+                    type: array
+                    items:
+                      description: A resource address.
+                      type: string
+                      maxLength: 512
+                      minLength: 1
+                    maxItems: 10
+                    x-kubernetes-list-type: atomic
                   truncated:
                     description: True if resources lists only some of the changed resources.
                     type: boolean

@@ -110,7 +110,7 @@ class Module:
                 sidecar.terminate()
         document = json.loads(result.read_bytes())
         self._fingerprint = document["verification"]["credentials"]
-        return usage, [step["name"] for step in document["steps"]]
+        return usage, [name for name, *_ in document["steps"]]
 
     def run_bare(self, operation: str, *, tuned: bool = False) -> Usage:
         """Run `init` and the one command that corresponds to a Job's operation.

@@ -59,6 +59,7 @@ _OBJECTS: Final = {
             "One, until the Job has finished",
         ),
         (names.plan_diff_secret(_SUFFIX), "The diff of the latest plan", "At most one"),
+        (names.result_secret(_SUFFIX), "The latest result of a Job that exceeded 1 KiB", "At most one"),
         (
             names.failed_log_secret(_SUFFIX),
             "The end of the last failed run's log",

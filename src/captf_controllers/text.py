@@ -47,6 +47,13 @@ def join_first(entries: Sequence[str], count: int) -> str:
     return f"{text} and {len(entries) - count} more" if len(entries) > count else text
 
 
+def first_entries(entries: Sequence[str], count: int, entry_bytes: int) -> list[str]:
+    """Return the first `count` entries, shortened, and one that counts the others. A second call changes nothing."""
+    if len(entries) > count + 1:
+        entries = [*entries[:count], f"{len(entries) - count} more"]
+    return [elide_middle(entry, entry_bytes) for entry in entries]
+
+
 def join_limited(entries: Sequence[str], limit: int) -> str:
     """Join as many entries as fit into `limit` bytes, followed by the number of omitted entries."""
     text = ""

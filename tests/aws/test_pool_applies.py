@@ -55,7 +55,7 @@ class AwsPool(ModuleImage):
         request = {"salt": "s", "credentials": credentials, "keep": keep}
         (self.config / REQUEST_FILE).write_text(json.dumps(request))
         applied = self.run("apply", *([] if keep is Keep.NOTHING else [self.existing_state()]))
-        assert (applied.exit, applied.result.get("omitted")) == (0, None), applied.log
+        assert (applied.exit, applied.result["omitted"]) == (0, ""), applied.log
         return set(self.outputs()["provider_id_list"])
 
 

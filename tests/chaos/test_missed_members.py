@@ -24,6 +24,7 @@ from tests.chaos.simulated_runner import Effect
 
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.jobs.views import view_job
+from captf_controllers.runner.protocol.result import ResourceError
 
 
 @pytest.fixture
@@ -255,7 +256,7 @@ def fail_apply_for_missed_vm(fleet: Fleet, ref: ObjectRef, effect: Effect) -> No
     machine_pool.scale(env, 3)
     fleet.wait_for("an apply starts", lambda: fail_checks(fleet) or is_applying(fleet), 900)
     env.cloud.denied.clear()
-    error = f"{address_of('server', ref.name)}: connection refused"
+    error = ResourceError(address_of("server", ref.name), "connection refused")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(env, "finish_job", partial(env.finish_job, errors=(error,)))
         actions.finish_job(env, POOL_REF, "failed", effect)

@@ -8,5 +8,5 @@ from tests.support.deletion_case import Case
 def fail_to_create(case: Case, *addresses: str) -> None:
     case.settle()
     case.advance(1)
-    case.end("failed", failedCreations=addresses)
+    case.end("failed", failed_creations=addresses)
     case.settle()

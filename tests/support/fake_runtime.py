@@ -10,16 +10,19 @@ import subprocess
 import sys
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any
 
+import msgspec
 from hack.sidecar_api import STATE_FIELDS, serve_state_file
 from tests.support.forked import ForkedRunner
 from tests.support.job_requests import fields_of
 from tests.support.paths import REPOSITORY
 
+from captf_controllers.migrations.job_results import upgraded_result
 from captf_controllers.runner.protocol.request import Request, encode_request
+from captf_controllers.runner.protocol.result import Result
 
 SOURCE = REPOSITORY / "src"
 #: The static executable that the tests start instead of the source, or "".
@@ -212,10 +215,15 @@ class FakeImage:
     def ran(self, exit: int, stdout: str, stderr: str) -> RunnerResult:
         text = self.result_path.read_bytes()
         assert len(text) <= 4096
+        result = (
+            msgspec.json.encode(asdict(msgspec.convert(upgraded_result(json.loads(text)), Result)))
+            if text
+            else b"{}"
+        )
         calls = self.directory / "fake" / "calls"
         lines = calls.read_text().splitlines() if calls.exists() else []
         return RunnerResult(
-            exit, stdout, stderr, json.loads(text or "{}"), [line.split("\037")[:-1] for line in lines]
+            exit, stdout, stderr, json.loads(result), [line.split("\037")[:-1] for line in lines]
         )
 
     def environment_of(self, step: str) -> dict[str, str]:
@@ -226,7 +234,10 @@ class FakeImage:
 
 @dataclass(frozen=True, slots=True)
 class RunnerResult:
-    """The exit status, output and result document of the runner, and the calls that it made to the runtime."""
+    """The exit status, output and result document of the runner, and the calls that it made to the runtime.
+
+    `result` has all fields of `Result`, including the empty ones.
+    """
 
     exit: int
     stdout: str
@@ -240,7 +251,7 @@ class RunnerResult:
 
     @property
     def steps(self) -> list[tuple[str, int]]:
-        return [(step["name"], step["exit"]) for step in self.result["steps"]]
+        return [(name, status) for name, status, _ in self.result["steps"]]
 
     @property
     def error(self) -> dict[str, Any]:

@@ -2,12 +2,13 @@
 
 from __future__ import annotations
 
-import json
 from datetime import UTC, datetime, timedelta
+from typing import Any
 
 from captf_controllers.api import labels, storage_keys
 from captf_controllers.jobs.outcomes import FinishedJob, classify
 from captf_controllers.jobs.views import JobView, PodFacts, pod_facts, view_job
+from captf_controllers.runner.protocol.result import Result, RunError, Step, encode_result
 from captf_runtime.objects import Object, format_time
 
 NAME = "captf-m-web-apply-a1-abc123"
@@ -138,22 +139,11 @@ def pod(job_name: str = NAME, **fields: object) -> PodFacts:
     return pod_facts(pod_object(job_name, **fields))
 
 
-def result(
-    *, op: str = "apply", kind: str = "", step: str | None = None, steps: tuple[str, ...] = (), **more: object
-) -> str:
-    document: Object = {
-        "version": 1,
-        "op": op,
-        "image": {"ref": "registry.example/m:1", "providersMirror": False},
-        "runtime": {"command": ["/captf/runtime"], "version": "1.11.4"},
-        "steps": [{"name": name, "exit": 0, "seconds": 1.2} for name in steps],
-        "drift": None,
-        "error": None,
-        **more,
-    }
-    if kind:
-        document["error"] = {"kind": kind, "step": step, "tail": "Error: boom", "resources": []}
-    return json.dumps(document)
+def result(*, kind: str = "", step: str | None = None, steps: tuple[str, ...] = (), **fields: Any) -> str:
+    """Return the termination message of a run. `kind` and `step` describe its error."""
+    error = RunError(kind, step, "Error: boom") if kind else None
+    ran = [Step(name, 0, 1.2) for name in steps]
+    return encode_result(Result("1.11.4", ran, **{"error": error, **fields})).decode()
 
 
 def finished(
@@ -174,7 +164,7 @@ def finished(
         finished=at_second,
         **fields,
     )
-    message = result(op=op, kind=error, steps=("init", "apply")) if outcome == "ok" or error else ""
+    message = result(kind=error, steps=("init", "apply")) if outcome == "ok" or error else ""
     return classify(view, [pod(name, phase="Succeeded" if outcome == "ok" else "Failed", message=message)])
 
 

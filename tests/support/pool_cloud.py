@@ -30,6 +30,7 @@ from captf_controllers.runner.plan.verification_request import (
     parse_verification,
 )
 from captf_controllers.runner.plan.verification_result import verification_result
+from captf_controllers.runner.protocol.result import ResourceError
 from captf_runtime.objects import SECRET, Object, annotations_of, format_time, is_deleting, name_of
 
 #: "rejected" leaves no resource, "tainted" leaves one, and "plan" stops the run before any change and names no address.
@@ -54,7 +55,6 @@ class CloudPool(MemberPool):
         super().__init__(harness)
         self.failure = failure
         #: The error of each failed creation, as the runner reports it.
-        self.creation_error = NO_CAPACITY
         #: Whether each failed creation counts as a request without a response.
         self.loses_responses = False
         self.full_zones: set[str] = set()
@@ -162,7 +162,7 @@ class CloudPool(MemberPool):
             **dict.fromkeys(("create", "missing"), len(step.addresses)),
             **dict.fromkeys(("update", "replace", "delete"), 0),
             "resources": [f"{one} (missing)" for one in step.addresses],
-            "changedSettings": ", ".join(check.changed),
+            "changed_settings": ", ".join(check.changed),
         }
         self._finish(
             job,
@@ -201,12 +201,12 @@ class CloudPool(MemberPool):
         self._in_state = {*self.servers, *self._tainted}
         if not failed:
             self._outputs = pool_outputs(wanted)
-        errors = [f"{address(name)}: {self.creation_error}" for name in failed]
-        errors += (f"{address(name)}: the server is protected" for name in stuck)
+        errors = [ResourceError(address(name), NO_CAPACITY) for name in failed]
+        errors += (ResourceError(address(name), "the server is protected") for name in stuck)
         if self.has_broken_record:
-            errors.append("module.role.record.pool: the name is taken")
+            errors.append(ResourceError("module.role.record.pool", "the name is taken"))
         outcome: Any = "failed" if errors else "succeeded"
-        tail = errors[0].partition(": ")[2] if errors else ""
+        tail = errors[0].summary if errors else ""
         self._finish(job, outcome, tail=tail, errors=tuple(errors[:10]), state=self._outputs)
         if failed and self.loses_responses:
             now = format_time(self.harness.clock.now())

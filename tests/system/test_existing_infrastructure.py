@@ -77,5 +77,10 @@ def test_pushed_root_state_is_moved_into_the_module(image: ModuleImage) -> None:
     blocked = image.run("apply", "--guard-deletes")
     assert blocked.result["plan"]["resources"] == ["module.role.terraform_data.disk (update)"]
     (image.module / "override.tf").unlink()
-    assert image.run("apply", "--guard-deletes").result["changes"] == {"add": 0, "change": 0, "destroy": 0}
+    assert image.run("apply", "--guard-deletes").result["changes"] == {
+        "add": 0,
+        "change": 0,
+        "destroy": 0,
+        "imported": 0,
+    }
     assert (ids(image), image.outputs()) == (before, {})

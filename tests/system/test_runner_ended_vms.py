@@ -129,7 +129,7 @@ def test_first_miss_offers_no_plan_and_the_retry_removes_the_vanished_member(ima
     for ready, is_listed in (([A], False), ([], True)):  # With a Ready Node, only a check may list the VM.
         image.request["ready"] = ready
         stopped = image.apply([A], suffix="-new")
-        assert ("for the first time" in stopped.error["tail"], "plan" in stopped.result) == (True, False)
+        assert ("for the first time" in stopped.error["tail"], stopped.result["plan"]) == (True, None)
         assert (MISSING_OUTPUT in image.outputs()) == is_listed
 
     image.request["noted"] = [resource_id(f'module.role.hv_vm.member["{B}"]')]
@@ -149,7 +149,7 @@ def test_missing_vm_that_may_be_in_use_is_not_created_again(image: PoolImage) ->
     assert "for the first time" in image.apply([A], keep="all").error["tail"]
 
     stopped = image.apply([A], keep="all")
-    assert ("may be in use" in stopped.error["tail"], "plan" in stopped.result) == (True, False)
+    assert ("may be in use" in stopped.error["tail"], stopped.result["plan"]) == (True, None)
     assert image.vms() == set()
     assert (image.apply([A], keep="").exit, image.vms()) == (0, {A})
 

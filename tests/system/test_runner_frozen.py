@@ -137,9 +137,9 @@ def tree(tmp_path: Path, runner: Path) -> Iterator[Tree]:
 
 def test_frozen_runner_works_in_an_empty_image(tree: Tree) -> None:
     for op in ("apply", "refresh", "drift", "destroy"):
-        assert (tree.run(op), tree.result["error"]) == (0, None)
-        assert tree.result["runtime"]["version"].startswith("1.")
-    assert tree.result["changes"] == {"add": 0, "change": 0, "destroy": 1}
+        assert (tree.run(op), tree.result.get("error")) == (0, None)
+        assert tree.result["runtime_version"].startswith("1.")
+    assert tree.result["changes"] == {"destroy": 1}
     left = sorted(path.name for path in (tree.root / "tmp").iterdir())
     assert left == ["result", "sidecar.json"]
 

@@ -16,8 +16,8 @@ from tests.system.places import write_mirror
 from captf_controllers.api.workspace import PublishedOutputs
 from captf_controllers.contract.outputs import OutputFacts, map_outputs
 from captf_controllers.contract.published import root_outputs
-from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH
 from captf_controllers.runner.plan.verification_request import REQUEST_FILE
+from captf_controllers.runner.protocol.result import EMPTY_PLAN_HASH
 from captf_controllers.state.parsing import classify
 from captf_runtime.testing.programs import require
 
@@ -47,8 +47,8 @@ def test_example_module_fulfils_the_contract(tmp_path: Path, role: str, values: 
     image.configure(**values)
     applied = image.run("apply")
     assert applied.steps == [("init", 0), ("apply", 0)]
-    assert applied.result["changes"] == {"add": 1, "change": 0, "destroy": 0}
-    assert applied.result["runtime"]["version"]
+    assert applied.result["changes"] == {"add": 1, "change": 0, "destroy": 0, "imported": 0}
+    assert applied.result["runtime_version"]
     assert image.outputs() == image.outputs() | outputs | {"health": HEALTHY}
     state = classify(SUFFIX, state_secrets([payload(image.state_file.read_bytes())])).state
     assert all(output.sensitive for output in state.outputs.values())
@@ -89,7 +89,12 @@ def test_replacement_is_drift_and_is_applied_only_as_it_was_approved(tmp_path: P
     image.configure(replace_when_changed="later")
     assert image.run("apply", approved).error["kind"] == "plan-changed"
     image.configure(replace_when_changed="now")
-    assert image.run("apply", approved).result["changes"] == {"add": 1, "change": 0, "destroy": 1}
+    assert image.run("apply", approved).result["changes"] == {
+        "add": 1,
+        "change": 0,
+        "destroy": 1,
+        "imported": 0,
+    }
 
 
 def test_failing_apply_names_the_cause_and_the_resource(tmp_path: Path) -> None:
@@ -99,7 +104,9 @@ def test_failing_apply_names_the_cause_and_the_resource(tmp_path: Path) -> None:
     assert (failed.exit, failed.error["kind"], failed.error["step"]) == (1, "step", "apply")
     cause = r"terraform_data.instance \(main.tf:\d+\): Error: Resource postcondition failed: The instance was told"
     assert re.match(cause, failed.error["tail"])
-    assert failed.error["resources"] == ["terraform_data.instance: Resource postcondition failed"]
+    assert failed.error["resources"] == [
+        {"address": "terraform_data.instance", "summary": "Resource postcondition failed"}
+    ]
     assert "Error: Resource postcondition failed" in failed.stderr
 
 
@@ -137,7 +144,7 @@ def test_providers_come_from_the_mirror_only(tmp_path: Path) -> None:
     (image.module / "more.tf").write_text(requirement)
     (tmp_path / "providers").mkdir()
     failed = image.run("apply")
-    assert (failed.error["step"], failed.result["image"]["providersMirror"]) == ("init", True)
+    assert failed.error["step"] == "init"
     assert "acme/thing" in failed.stderr
     assert str(tmp_path / "providers") in failed.stderr
 
@@ -172,11 +179,11 @@ def test_forgotten_resources_are_reported(tmp_path: Path) -> None:
     image = ModuleImage(tmp_path)
     root = {"terraform": {"backend": image.backend}}
     image.write_root({**root, "resource": {"terraform_data": {"disk": {}}}}, {})
-    assert "forgotten" not in image.run("apply").result
+    assert not image.run("apply").result["forgotten"]
     image.write_root(
         {**root, "removed": [{"from": "terraform_data.disk", "lifecycle": {"destroy": False}}]}, {}
     )
-    assert image.run("apply").result["forgotten"] == "terraform_data.disk"
+    assert image.run("apply").result["forgotten"] == ["terraform_data.disk"]
     assert image.run("destroy").exit == 0, "a saved plan without changes is applied like any other"
 
 
@@ -254,7 +261,7 @@ def test_refresh_of_an_ephemeral_resource_works_or_names_the_fixed_opentofu(tmp_
     (image.module / "token.tf").write_text('ephemeral "local_command" "token" { command = "true" }')
     assert image.run("apply").exit == 0
     refreshed = image.run("refresh", image.existing_state())
-    if re.fullmatch(r"1\.11\.[0-5]", refreshed.result["runtime"]["version"]):
+    if re.fullmatch(r"1\.11\.[0-5]", refreshed.result["runtime_version"]):
         assert refreshed.error["tail"].startswith("Rebuild the image with OpenTofu 1.11.6 or later")
     else:
         assert refreshed.exit == 0

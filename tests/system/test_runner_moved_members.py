@@ -67,7 +67,7 @@ def test_apply_of_an_edit_offers_no_plan_that_drops_a_moved_member(pool: Applied
     pool.configure(servers=["b"])
     ran = pool.blocked("apply", moved=["a"], changed=["variables.size"])
     assert ran.error["tail"].endswith(f"no plan can be approved while {A} may run on another host")
-    assert "plan" not in ran.result
+    assert not ran.result["plan"]
 
 
 def test_destroy_stops_if_its_failed_refresh_has_not_reached_a_moved_member(pool: AppliedModule) -> None:

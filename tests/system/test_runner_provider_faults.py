@@ -58,7 +58,7 @@ def test_each_creation_without_a_result_is_recognized(image: VmImage) -> None:
     inner = image.runtime.rename(image.directory / "inner")
     image.runtime.write_text(f'#!/bin/bash\nset -o pipefail\n{inner} "$@" | tee -a {output}\n')
     image.runtime.chmod(0o755)
-    assert image.run("apply").result["failedCreations"] == [address("untracked")]
+    assert image.run("apply").result["failed_creations"] == [address("untracked")]
     ui = UiReader(str)
     for line in output.read_text().splitlines():
         ui.read(line)
@@ -89,7 +89,7 @@ def test_pool_names_only_the_member_whose_creation_got_no_response(
     assert progress is not None
     assert (progress.ended, progress.unanswered) == (True, ("pool-bbbbb",))
     assert address("pool-bbbbb") in progress.failed
-    assert list(progress.failed) == ran.result["failedCreations"]
+    assert list(progress.failed) == ran.result["failed_creations"]
 
 
 @pytest.mark.parametrize("has_cleanup", [True, False])
@@ -101,5 +101,5 @@ def test_failed_provisioner_is_reported_only_if_the_taint_skips_its_cleanup(
     (image.module / "registration.tf").write_text(
         f'resource "terraform_data" "registration" {{\nprovisioner "local-exec" {{ command = "exit 1" }}\n{cleanup}}}\n'
     )
-    reported = image.run("apply").result.get("failedCreations", [])
+    reported = image.run("apply").result["failed_creations"]
     assert reported == ["module.role.terraform_data.registration"] * has_cleanup

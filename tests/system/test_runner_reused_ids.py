@@ -91,9 +91,9 @@ def assert_stops_for_the_name(image: VmImage, op: str) -> None:
     state = image.state_file.read_bytes()
     held = image.run(op, image.existing_state(), plan_key(image))
     assert '"web" is now "other"' in held.error["tail"]
-    assert held.error["resources"] == [f"{WEB}: has another name"]
+    assert held.error["resources"] == [{"address": WEB, "summary": "has another name"}]
     assert held.error["cause"] == "renamed"
-    assert "plan" not in held.result
+    assert not held.result["plan"]
     assert (image.state_file.read_bytes(), image.hypervisor.vms()) == (state, {100: "other"})
 
 
@@ -118,7 +118,7 @@ def test_no_approval_covers_the_other_vm(image: VmImage) -> None:
     pass_history(image, ready=True)
     for approval in ((), (f"--expect-plan=p2:{'0' * 64}",)):
         held = image.run("apply", image.existing_state(), plan_key(image), *approval)
-        assert "plan" not in held.result
+        assert not held.result["plan"]
         assert f"no plan can be approved while {WEB} has another name" in held.error["tail"]
     assert image.hypervisor.vms() == {100: "other"}
 
@@ -186,7 +186,7 @@ def test_another_name_of_a_restored_member_stops_each_job(image: VmImage, op: st
 def test_apply_creates_a_new_vm_and_changes_nothing_else(image: VmImage) -> None:
     applied = image.run("apply", image.existing_state())
     assert (applied.exit, image.hypervisor.vms()) == (0, {100: "other", 101: "web"})
-    assert applied.result["changes"] == {"add": 1, "change": 0, "destroy": 0}
+    assert applied.result["changes"] == {"add": 1, "change": 0, "destroy": 0, "imported": 0}
     assert "captf_missing" not in image.outputs()
 
 

@@ -61,7 +61,7 @@ def assert_stops_without_a_miss(image: VmImage, op: str) -> None:
     state = image.state_file.read_bytes()
     held = image.run(op, image.existing_state(), plan_key(image))
     assert '"web" is now "other"' in held.error["tail"]
-    assert "plan" not in held.result
+    assert not held.result["plan"]
     assert held.result["verification"]["blocked"]
     assert held.result["verification"].keys().isdisjoint({"notFound", "losses"})
     assert (image.state_file.read_bytes(), image.hypervisor.vms()) == (state, {100: "other"})

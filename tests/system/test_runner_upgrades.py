@@ -64,7 +64,7 @@ def use(image: ModuleImage, source: str, host: str) -> Path:
 def edit_as_advised(image: ModuleImage, error: dict) -> str:
     """Mount the state with the providers that a failed Job names, and return the runner's flag for it."""
     document = StateDocument(image.state_file.read_bytes())
-    [(old, new)] = error["movedProviders"]
+    [(old, new)] = error["moved_providers"]
     document.replace_provider([old], new)
     return image.backup(gzip.compress(document.encode(document.serial + 1)))
 
@@ -76,7 +76,10 @@ def test_apply_without_changes_lets_the_next_version_omit_a_provider(image: Modu
 
     extra.write_text(requires("hashicorp/local"))
     emptied = image.run("apply", "--guard-deletes", image.existing_state())
-    assert (emptied.exit, emptied.result["changes"]) == (0, {"add": 0, "change": 0, "destroy": 0})
+    assert (emptied.exit, emptied.result["changes"]) == (
+        0,
+        {"add": 0, "change": 0, "destroy": 0, "imported": 0},
+    )
     assert [one["type"] for one in json.loads(image.state_file.read_bytes())["resources"]] == [
         "terraform_data"
     ]
@@ -126,7 +129,7 @@ def test_state_moves_to_opentofu_by_itself_and_back_with_an_edit(tmp_path: Path)
     for op in ("drift", "refresh", "apply"):
         ran = image.run(op, image.existing_state())
         assert ran.exit == 0, ran.log
-    assert ran.result["changes"] == {"add": 0, "change": 0, "destroy": 0}
+    assert ran.result["changes"] == {"add": 0, "change": 0, "destroy": 0, "imported": 0}
 
     write_runtime(image.runtime, require("terraform"))
     use(image, "hashicorp/local", "registry.terraform.io")
@@ -140,4 +143,7 @@ def test_state_moves_to_opentofu_by_itself_and_back_with_an_edit(tmp_path: Path)
     write_runtime(image.runtime, require("terraform"))
     use(image, "hashicorp/local", "registry.terraform.io")
     applied = image.run("apply", image.existing_state())
-    assert (applied.result["changes"], kept.exists()) == ({"add": 0, "change": 0, "destroy": 0}, True)
+    assert (applied.result["changes"], kept.exists()) == (
+        {"add": 0, "change": 0, "destroy": 0, "imported": 0},
+        True,
+    )

@@ -49,7 +49,7 @@ def test_key_of_another_account_blocks_every_operation(
 def test_check_reports_the_version_of_its_own_runtime(module: AppliedModule, op: str) -> None:
     state = json.loads(module.state_file.read_bytes())
     module.state_file.write_text(json.dumps(state | {"terraform_version": "1.0.0"}))
-    assert module.verify(op).result["runtime"]["version"] == state["terraform_version"]
+    assert module.verify(op).result["runtime_version"] == state["terraform_version"]
 
 
 def test_change_of_region_is_applied_only_with_the_approval_of_that_plan(module: AppliedModule) -> None:
@@ -57,7 +57,7 @@ def test_change_of_region_is_applied_only_with_the_approval_of_that_plan(module:
     changed = ["variables.region"]
     deletes_allowed = "--guard-deletes", "--inputs-hash=h", "--allow-deletes-hash=h"
     plan = module.blocked("apply", *deletes_allowed, changed=changed).result["plan"]
-    assert (plan["missing"], plan["changedSettings"]) == (2, "variables.region")
+    assert (plan["missing"], plan["changed_settings"]) == (2, "variables.region")
     assert plan["resources"][:2] == [f"{A} (missing)", f"{B} (missing)"]
     assert module.verify("apply", f"--expect-plan={plan['hash']}", changed=changed).exit == 0
     assert module.cloud.servers() == ["prod.east/a", "prod.east/b", "prod.west/a"]

@@ -27,6 +27,8 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_POOL,
 )
 from captf_controllers.localenv import manifests
+from captf_controllers.runner.protocol.result import Drift, Step, encode_result
+from captf_controllers.runner.protocol.result import Result as JobResult
 from captf_runtime import Client, Context, Controller, Object, Request, Result
 from captf_runtime.cache import Added, Deleted, Event
 from captf_runtime.client import AlreadyExists, ApiError, NotFound
@@ -110,14 +112,8 @@ def end_job(client: Client, job: Object) -> None:
         "automountServiceAccountToken": False,
     }
     create(client, POD, {"metadata": pod, "spec": {"containers": [container], **account}})
-    result = {
-        "version": 1,
-        "op": op,
-        "image": {"ref": image},
-        "steps": [{"name": op, "seconds": 1, "exit": 0}],
-        "drift": {"detected": False} if op == "drift" else None,
-    }
-    ended = {"exitCode": 0, "message": json.dumps(result), "startedAt": now, "finishedAt": now}
+    result = JobResult(steps=[Step(op, 0, 1)], drift=Drift() if op == "drift" else None)
+    ended = {"exitCode": 0, "message": encode_result(result).decode(), "startedAt": now, "finishedAt": now}
     container |= {"imageID": f"{re.split('[:@]', image)[0]}@{DIGEST}", "state": {"terminated": ended}}
     status: Object = {"phase": "Succeeded", "containerStatuses": [container]}
     client.patch(POD, pod["name"], {"status": status}, namespace, subresource="status")

@@ -7,12 +7,11 @@ from typing import Final
 from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.approvals.plans import PlanView, approve_command
+from captf_controllers.migrations.job_results import tainted_in
 from captf_controllers.observe.evidence import Evidence
-from captf_controllers.runner.plan.ended_vms import TAINTED
 from captf_controllers.state.edits import is_address
 from captf_runtime.objects import labels_of
 
-_TAINTED_SUFFIX: Final = f" (replace, {TAINTED})"
 _UNDO: Final = "To keep the resources, undo the change or correct the module."
 
 
@@ -23,8 +22,7 @@ def ends_vms(plan: PlanView) -> bool:
 
 def tainted_vms(plan: PlanView) -> tuple[str, ...]:
     """Return the addresses of the VMs that the plan replaces because their creation has failed."""
-    lines = (line for line in plan.summary.vms or () if line.endswith(_TAINTED_SUFFIX))
-    return tuple(filter(is_address, (line.removesuffix(_TAINTED_SUFFIX) for line in lines)))
+    return tuple(filter(is_address, plan.summary.tainted_vms or tainted_in(plan.summary.vms or ())))
 
 
 def affected_members(evidence: Evidence, plan: PlanView) -> list[str]:

@@ -71,6 +71,12 @@ class PlanSummary(Wire, frozen=True):
             10,
         ),
     ] = None
+    tainted_vms: Annotated[
+        tuple[Annotated[str, text("A resource address.", 1, 512)], ...] | None,
+        items(
+            "The addresses of the VMs in vms that the plan replaces because their creation has failed.", 10
+        ),
+    ] = None
     diff: Annotated[
         str | None,
         text(
@@ -82,8 +88,8 @@ class PlanSummary(Wire, frozen=True):
     ] = None
 
 
-def plan_counts(summary: msgspec.Struct) -> str:
-    """Format the change counts of a plan or a Job result, such as "1 to create, 0 to update, ...".
+def plan_counts(summary: PlanSummary) -> str:
+    """Format the change counts of a plan, such as "1 to create, 0 to update, ...".
 
     Create, update, replace and delete are always included. Other counts are included if they are not zero.
     """

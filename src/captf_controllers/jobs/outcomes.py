@@ -7,21 +7,26 @@ annotations, so a recorded Job costs no API request.
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from datetime import datetime
+from functools import partial
 from typing import Final
+
+import msgspec
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names, storage_keys
 from captf_controllers.job_sample import JobResult
+from captf_controllers.jobs.attachments import read_saved_result
 from captf_controllers.jobs.drain_label import remove_drain_label
 from captf_controllers.jobs.operations import BACKGROUND
-from captf_controllers.jobs.result import RunResult, parse_result
+from captf_controllers.jobs.result import is_from_wrong_runner, known_kind, parse_result
 from captf_controllers.jobs.verification_report import VerificationReport
 from captf_controllers.jobs.views import JobPhase, JobView, PodFacts, list_pods, newest_pod
 from captf_controllers.ledger.unfinished import Progress
 from captf_controllers.runner.origin import JOB_UID_FILE
+from captf_controllers.runner.protocol.result import Result
 from captf_controllers.state.lock import lock_unchanged, lock_version
 from captf_controllers.state.parsing import data_of
 from captf_controllers.state.restore import StateEdit, parse_edit
@@ -57,7 +62,7 @@ class FinishedJob:
     plan_unreadable: bool = False
     pull_failed: bool = False
     image_invalid: bool = False
-    result: RunResult | None = None
+    result: Result | None = None
     pod: PodFacts | None = None
     pods_running: bool = False
     stopped_late: bool = False
@@ -168,7 +173,8 @@ class FinishedJob:
     @property
     def verification(self) -> VerificationReport | None:
         """The credentials that a newly finished Job ran with and what they could see, if the Job reported that."""
-        return self.result.verification if self.result is not None else None
+        report = self.result.verification if self.result is not None else None
+        return msgspec.convert(report, VerificationReport) if report else None
 
     @property
     def image_id(self) -> str:
@@ -178,7 +184,13 @@ class FinishedJob:
         return self.job.stop.image_id if self.job.stop is not None else ""
 
 
-def classify(job: JobView, pods: Sequence[PodFacts], *, earlier_interruptions: int = 0) -> FinishedJob:
+def classify(
+    job: JobView,
+    pods: Sequence[PodFacts],
+    *,
+    earlier_interruptions: int = 0,
+    read_report: Callable[[], bytes] = bytes,
+) -> FinishedJob:
     """Determine how a finished Job ended, from the Job and its pods.
 
     The result is the termination message of the newest pod. A Job without a result was interrupted if its pod was
@@ -187,10 +199,11 @@ def classify(job: JobView, pods: Sequence[PodFacts], *, earlier_interruptions: i
 
     Args:
         earlier_interruptions: how many Jobs of the same operation were interrupted directly before this one.
+        read_report: see `parse_result`.
     """
     # Pods of an earlier Job with the same name may still await garbage collection.
     pod = newest_pod(item for item in pods if item.job_uid in ("", job.uid))
-    result = _read_result(job, pod)
+    result = parse_result(_termination_message(job, pod), read_report)
     read = FinishedJob(job, False, result=result, pod=pod, pods_running=not all(one.ended for one in pods))
     if job.phase is JobPhase.SUCCEEDED:
         unreadable = job.op == "plan" and (result is None or result.plan is None)
@@ -214,27 +227,27 @@ def classify(job: JobView, pods: Sequence[PodFacts], *, earlier_interruptions: i
     )
 
 
-def _has_wrong_runner(job: JobView, result: RunResult | None) -> bool:
+def _has_wrong_runner(job: JobView, result: Result | None) -> bool:
     if result is not None:
-        return result.error is not None and result.error.is_from_wrong_runner
+        return result.error is not None and is_from_wrong_runner(result.error)
     return job.stop is not None and job.stop.cause == "WrongRunner"
 
 
-def _read_result(job: JobView, pod: PodFacts | None) -> RunResult | None:
-    """Return the runner's result. Stopping a Job deletes its pod, so CAPTF copies an existing result to the Job."""
+def _termination_message(job: JobView, pod: PodFacts | None) -> str:
+    """Stopping a Job deletes its pod, so CAPTF copies an existing message to the Job."""
     if job.stop is not None and job.stop.result:
-        return parse_result(job.stop.result)
-    return parse_result(pod.termination_message if pod else "")
+        return job.stop.result
+    return pod.termination_message if pod else ""
 
 
-def _error_kind(result: RunResult | None) -> str:
+def _error_kind(result: Result | None) -> str:
     if result is None or result.error is None:
         return ""
-    return result.error.known_kind
+    return known_kind(result.error)
 
 
 def _was_stopped_from_outside(
-    job: JobView, pod: PodFacts | None, result: RunResult | None, earlier_interruptions: int
+    job: JobView, pod: PodFacts | None, result: Result | None, earlier_interruptions: int
 ) -> bool:
     """Return whether a failed Job was ended by Kubernetes, a user or CAPTF, instead of failing by itself."""
     if result is not None:
@@ -288,7 +301,9 @@ def collect_finished(client: Verbs, views: Iterable[JobView], *, last_run: str =
         if view.is_recorded:
             job = outcome_from_annotations(view)
         else:
-            job = classify(view, list_pods(client, view.namespace, view.name), earlier_interruptions=earlier)
+            pods = list_pods(client, view.namespace, view.name)
+            read_report = partial(read_saved_result, client, view)
+            job = classify(view, pods, earlier_interruptions=earlier, read_report=read_report)
             if view.name == last_run and job.pod is None and not job.succeeded:
                 job = replace(job, is_reread=True)
         interruptions[view.op] = earlier + 1 if job.interrupted else 0

@@ -21,7 +21,6 @@ from captf_controllers.deletion.record import (
 from captf_controllers.jobs.outcomes import FinishedJob
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.scope import Scope
-from captf_controllers.runner.plan.missing import resource_id
 from captf_controllers.state.backups import fetch_backup, list_backups
 from captf_controllers.state.descriptions import Description, Resources, left_behind, managed_resources
 from captf_controllers.state.not_found_notes import (
@@ -102,19 +101,15 @@ def note_after_jobs(scope: Scope) -> None:
 def _forgotten_resources(client: Verbs, evidence: Evidence, job: FinishedJob) -> Resources:
     """Describe the resources that a Job has forgotten, from the copies of the state before it.
 
-    If no copy has one of them, the runner's text becomes a further entry.
-
-    Only the Job's result names them, so they get no note if its pod was deleted before the manager read that result.
+    A resource that no copy has is noted with only its address.
     """
-    if job.result is None or not job.result.forgotten:
-        return {}
-    wanted = set(job.result.forgotten_ids)
+    wanted = job.result.forgotten if job.result is not None else ()
     found: dict[str, Description] = {}
-    for resources in _earlier_resources(client, evidence):
-        found = {address: one for address, one in resources.items() if resource_id(address) in wanted} | found
-        if wanted and len(found) >= len(wanted):
-            return found
-    return found | {job.result.forgotten: Description()}
+    for resources in _earlier_resources(client, evidence) if wanted else ():
+        found = {address: resources[address] for address in wanted if address in resources} | found
+        if len(found) == len(wanted):
+            break
+    return {address: found.get(address, Description()) for address in wanted}
 
 
 def _earlier_resources(client: Verbs, evidence: Evidence) -> Iterator[Resources]:

@@ -6,6 +6,7 @@ import os
 import signal
 import sys
 from collections.abc import Sequence
+from contextlib import suppress
 
 from captf_controllers import __version__
 from captf_controllers.runner import executable
@@ -54,7 +55,8 @@ def _run(arguments: Sequence[str]) -> int:
     signal.pthread_sigmask(signal.SIG_BLOCK, {signal.SIGTERM, signal.SIGINT})
     # These imports are deferred because `copy` does not need them and runs with a low memory limit.
     from captf_controllers.runner import run
-    from captf_controllers.runner.report import document
+    from captf_controllers.runner.protocol.result import encode_usage_error
+    from captf_controllers.runner.report.document import write_message
     from captf_controllers.runner.terraform import process
 
     interruption = process.Interruption()
@@ -66,8 +68,8 @@ def _run(arguments: Sequence[str]) -> int:
         if request.manager_version not in ("", __version__):
             raise UsageError(f"{OTHER_VERSION} {__version__}, but the manager has {request.manager_version}")
     except UsageError as error:
-        failure = document.Failure("step", "flags", str(error))
-        document.write_result(os.environ, document.Result(error=failure), Log())
+        with suppress(OSError):
+            write_message(encode_usage_error(str(error)), os.environ)
         raise
     return run.execute(request, os.environ, interruption, log)
 

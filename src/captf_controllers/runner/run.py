@@ -28,9 +28,10 @@ from captf_controllers.runner.operations.restore import restore
 from captf_controllers.runner.operations.shared_provider import check_with_shared_provider
 from captf_controllers.runner.plan.verification_result import verification_result
 from captf_controllers.runner.protocol.request import Request
+from captf_controllers.runner.protocol.result import Result, Step
 from captf_controllers.runner.redaction import MountedSecrets, Redactor, add_environment, add_inputs
 from captf_controllers.runner.report.attachments import save_debug_log, save_report
-from captf_controllers.runner.report.document import Failure, Result, Step, round_seconds, write_result
+from captf_controllers.runner.report.document import Failure, round_seconds, write_result
 from captf_controllers.runner.report.events import post
 from captf_controllers.runner.service_account import ApiError, service_account_directory
 from captf_controllers.runner.terraform.arguments import declare_constants, rejects_arguments
@@ -54,7 +55,8 @@ from captf_controllers.text import join_limited, truncate
 def execute(settings: Request, environ: Mapping[str, str], interruption: Interruption, log: Log) -> int:
     """Run the operation, write the result document, and return the exit status, 0 or 1."""
     started, redactor, runtime = time.monotonic(), Redactor(), None
-    result = Result(settings.op, settings.image, Path(settings.providers).is_dir(), list(settings.command))
+    result = Result()
+    failure: Failure | None = None
     add_environment(redactor, environ)
     try:
         check_module(settings.module)
@@ -66,27 +68,28 @@ def execute(settings: Request, environ: Mapping[str, str], interruption: Interru
         runtime = Runtime(settings, workspace, interruption, redactor, log, result.steps, mounted)
         _operate(Run(runtime, environ, result))
     except LayoutError as error:
-        result.error = Failure("image-layout", None, str(error))
+        failure = Failure("image-layout", None, str(error))
     except PrepareError as error:
-        result.error = Failure("step", "prepare", str(error))
+        failure = Failure("step", "prepare", str(error))
     except Failure as error:
-        result.error = error
+        failure = error
     except Exception as error:  # noqa: BLE001 - a result must be written after any error
         # The message of an unexpected error may contain secrets, so only its type is reported.
         text = f"the runner failed with an unexpected {type(error).__name__}"
-        result.error = Failure("step", runtime.current if runtime else "prepare", text)
+        failure = Failure("step", runtime.current if runtime else "prepare", text)
     if runtime and not result.runtime_version:
         result.runtime_version = runtime.printed_version
     # The result is written before the last log line, because the grace period may be short.
-    written = write_result(environ, result, log, redactor.redact)
+    result.error = failure.reported(redactor.redact) if failure else None
+    written = write_result(result, settings, environ, log, redactor.redact)
     save_debug_log(settings, Path(settings.workdir, DEBUG_LOG_FILE), redactor.redact, environ, log)
     fields = {"op": settings.op, "seconds": round_seconds(time.monotonic() - started)}
     if result.runtime_version:
         fields["runtime"] = f"runtime version {result.runtime_version}"
-    if written and result.error is None:
+    if written and failure is None:
         log.info("run finished", exit=0, **fields)
         return 0
-    failure = result.error or Failure("result", None, "")
+    failure = failure or Failure("result", None, "")
     reason = redactor.redact(failure.tail)
     log.error("run finished", exit=1, kind=failure.kind, step=failure.step, reason=reason, **fields)
     if result.plan is None:  # A run that stopped for an approval has not failed.

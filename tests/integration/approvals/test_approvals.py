@@ -9,7 +9,7 @@ from tests.support.plan_approval import PLAN, approve, only_plan, plans
 
 from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_PLAN
-from captf_controllers.jobs.result import EMPTY_PLAN_HASH
+from captf_controllers.runner.protocol.result import EMPTY_PLAN_HASH
 from captf_runtime.client.errors import ApiError
 from captf_runtime.objects import Object, annotations_of, labels_of, name_of
 from captf_runtime.testing.faults import Match, error

@@ -31,7 +31,7 @@ def error(tmp_path: Path) -> Object:
     errors = [Diagnostic("error", "", f"provider {address} was not found", "", "") for address in OLD]
     missing = find_missing_providers(state, tmp_path, errors)
     assert missing is not None
-    return {"tail": missing.message, "movedProviders": list(missing.moved.items())}
+    return {"tail": missing.message, "moved_providers": list(missing.moved.items())}
 
 
 def provision(case: Case) -> None:

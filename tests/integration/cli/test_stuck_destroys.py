@@ -13,6 +13,7 @@ from tests.support.deletion_case import Case
 from tests.support.environment import TEAM
 
 from captf_controllers.api import names
+from captf_controllers.runner.protocol.result import ResourceError
 from captf_runtime.objects import SECRET, name_of, uid_of
 
 
@@ -48,7 +49,7 @@ def test_load_balancers_are_the_first_advice_for_a_network(
     captf: CommandLine, cluster_case: Case, type_: str, is_first: bool
 ) -> None:
     cluster_case.destroying()
-    cluster_case.end("failed", errors=(f"module.role.{type_}.main: deleting it",))
+    cluster_case.end("failed", errors=(ResourceError(f"module.role.{type_}.main", "deleting it"),))
     cluster_case.settle()
     first = captf.why(cluster_case)["findings"][0]["exits"][0]
     assert ("load balancers" in first["purpose"]) == is_first

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Callable
 from typing import Any
 
@@ -13,7 +14,7 @@ from tests.support.steps import do, given, inject, reconcile, run_steps
 
 from captf_controllers.advice.classification import classify
 from captf_controllers.reconcile import rejected_requests
-from captf_controllers.runner.report.document import RENAMED
+from captf_controllers.runner.protocol.result import RENAMED
 from captf_controllers.status.rejections import safe_message
 
 OLD, NEW = "registry.terraform.io/hashicorp/vsphere", "registry.terraform.io/vmware/vsphere"
@@ -61,7 +62,11 @@ def fail(case: Case, older: str, outcome: Any, old_text: str, values: dict[str, 
     if older == "none":
         case.end(outcome, tail=REWORDED, error_fields=values, **more)
     else:
-        case.end(outcome, tail=old_text, **more)
+        error = {"kind": "step" if outcome == "failed" else outcome, "tail": old_text}
+        if outcome == "failed":
+            error["step"] = more["steps"][-1]
+        result = {"version": 1, "error": error, "verification": more.get("verification")}
+        case.end(outcome, message=json.dumps(result), **more)
     case.settle()
     if older == "manager":
         store_as_older_manager(case)
@@ -87,7 +92,7 @@ def test_moved_provider_is_offered_for_replacement(
     captf: CommandLine, machine_case: Case, start: Callable[[Case], None], older: str
 ) -> None:
     start(machine_case)
-    fail(machine_case, older, "failed", OLD_MOVED, {"movedProviders": [[OLD, NEW]]}, steps=("init",))
+    fail(machine_case, older, "failed", OLD_MOVED, {"moved_providers": [[OLD, NEW]]}, steps=("init",))
     command = f"captf state replace-provider terraformmachine m1 -n {TEAM} {OLD} {NEW}"
     assert command in captf.commands(machine_case)
 
@@ -97,7 +102,7 @@ def test_invalid_provider_address_is_not_offered(
     captf: CommandLine, machine_case: Case, address: str
 ) -> None:
     start_apply(machine_case)
-    fail(machine_case, "none", "failed", "", {"movedProviders": [[OLD, address]]}, steps=("init",))
+    fail(machine_case, "none", "failed", "", {"moved_providers": [[OLD, address]]}, steps=("init",))
     assert captf.why(machine_case)["findings"][0]["code"] == "ApplyFailed"
     assert "replace-provider" not in str(captf.commands(machine_case))
 

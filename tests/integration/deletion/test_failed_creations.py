@@ -38,7 +38,7 @@ def test_failed_creation_is_named_without_the_result(machine_case: Case, deletes
     case.add()
     case.settle()
     job = harness.running_job(case.name)
-    case.end("failed", failedCreations=[VM])
+    case.end("failed", failed_creations=[VM])
     harness.record_progress(job, since=format_time(harness.clock.now()), ended=True, failed=[VM])
     harness.client.delete(POD, f"{name_of(job)}-x7k2p", TEAM, propagation_policy="Background")
     if deletes_job:

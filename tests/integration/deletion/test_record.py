@@ -14,7 +14,6 @@ from tests.support.deletion_case import Case
 from tests.support.environment import OUTPUTS
 from tests.support.steps import do
 
-from captf_controllers.runner.plan.missing import resource_id
 from captf_runtime import log
 from captf_runtime.testing.faults import Match, forbidden
 
@@ -165,7 +164,7 @@ def test_resource_that_a_destroy_forgets_is_noted(captf: CommandLine, machine_ca
     provision(machine_case, hv_vm=VM, hv_disk=DISK)
     machine_case.delete()
     machine_case.settle()
-    machine_case.end(forgotten="hv_disk.a", forgottenIds=[resource_id("hv_disk.a")])
+    machine_case.end(forgotten=["hv_disk.a"])
     machine_case.settle()
     assert notes(captf) == [("Forgotten", ["hv_disk.a vol-7"])]
     assert "may remain: hv_disk.a (ID vol-7)" in machine_case.event_messages("Destroyed")[0]
@@ -173,16 +172,20 @@ def test_resource_that_a_destroy_forgets_is_noted(captf: CommandLine, machine_ca
 
 @pytest.mark.parametrize(
     ("reported", "expected"),
-    [([resource_id("hv_disk.a")], "hv_disk.a vol-7"), ([], "hv_disk.a ")],
-    ids=["described by a backup", "runner of an earlier release"],
+    [
+        ({"forgotten": ["hv_disk.a"]}, "hv_disk.a vol-7"),
+        ({"forgotten": ["hv_disk.b"]}, "hv_disk.b "),
+        ({"message": '{"version":1,"forgotten":"hv_disk.a and 2 more"}'}, "hv_disk.a vol-7"),
+    ],
+    ids=["described by a backup", "in no backup", "runner of 0.12.0"],
 )
 def test_resource_that_an_apply_forgets_is_noted(
-    captf: CommandLine, cluster_case: Case, reported: list[str], expected: str
+    captf: CommandLine, cluster_case: Case, reported: dict[str, Any], expected: str
 ) -> None:
     provision(cluster_case, hv_vm=VM, hv_disk=DISK)
     do.change_variables(cluster_case)
     cluster_case.settle()
-    cluster_case.end(forgotten="hv_disk.a", forgottenIds=reported)
+    cluster_case.end(**reported)
     cluster_case.settle()
     assert notes(captf) == [("Forgotten", [expected])]
 

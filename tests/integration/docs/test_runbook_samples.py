@@ -23,6 +23,7 @@ from tests.support.steps import do
 from tests.support.vm_states import VM, VOLUME, write_vm_state
 
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
+from captf_controllers.runner.protocol.result import ResourceError
 from captf_runtime.objects import NAMESPACE, SECRET
 
 RUNBOOKS = REPOSITORY / "docs" / "troubleshooting.md"
@@ -54,7 +55,12 @@ def provision_vm(case: Case) -> None:
 def fail_destroy(case: Case, error: str, *resources: str) -> None:
     case.settle()
     case.advance(20)
-    case.harness.finish_job(case.job("destroy"), "failed", tail=error, errors=resources)
+    case.harness.finish_job(
+        case.job("destroy"),
+        "failed",
+        tail=error,
+        errors=[ResourceError(*line.split(": ", 1)) for line in resources],
+    )
     case.settle()
 
 

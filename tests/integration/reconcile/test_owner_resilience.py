@@ -99,7 +99,9 @@ def test_reports_and_published_outputs_regain_their_owner(case: Case) -> None:
     save_reports(case)
     case.end(state=OUTPUTS[case.kind] | {"captf_secret_key": "a", "captf_config_map_zone": "b"})
     published = "Secret/captf-outputs-", "ConfigMap/captf-outputs-"
-    assert_owners_return(case.harness, "captf-debug-", "captf-log-", "captf-plan-", *published)
+    assert_owners_return(
+        case.harness, "captf-debug-", "captf-log-", "captf-plan-", "captf-result-", *published
+    )
     assert case.status_and_reason("OutputsPublished").startswith("True")
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 
 import pytest
@@ -103,7 +104,7 @@ def test_failed_creation_whose_progress_record_is_lost_holds_the_whole_pool(harn
     durable = names.durable_inputs_secret(POOL, NAME)
     harness.client.patch(SECRET, durable, {"metadata": {"finalizers": None}}, TEAM)
     harness.client.delete(SECRET, durable, TEAM, propagation_policy="Background")
-    harness.finish_job(harness.running_job(NAME), "failed", failedCreations=[address(member)])
+    harness.finish_job(harness.running_job(NAME), "failed", failed_creations=[address(member)])
     pool.full_zones = set()
     pool.run(6, seconds=600)
     assert (pool.condition("StateReadable")[0], len(pool.servers)) == ("False/ApplyOutcomeUnknown", 1)
@@ -116,9 +117,12 @@ def test_failed_creation_whose_progress_record_is_lost_holds_the_whole_pool(harn
 
 def test_job_of_0_12_0_names_the_member_in_its_result(harness: Harness) -> None:
     pool = scale_out_without_response(harness)
-    pool.loses_responses = False
-    pool.creation_error = "the creation got no response"
-    _, held = fail_apply_unseen(pool)
+    harness.settle(POOL, NAME)
+    (held,) = pool.members().keys() - pool.servers.keys()
+    error = {"kind": "step", "step": "apply", "resources": [f"{address(held)}: the creation got no response"]}
+    result = {"version": 1, "steps": [{"name": "apply", "exit": 1, "seconds": 9}], "error": error}
+    harness.finish_job(harness.running_job(NAME), "failed", message=json.dumps(result))
+    pool.full_zones = set()
     pool.run(8, seconds=600)
     assert held not in pool.servers
     assert UNANSWERED_JOB in annotations_of(pool.members()[held])

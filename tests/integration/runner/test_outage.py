@@ -118,7 +118,7 @@ def test_upload_outlasts_an_outage_and_releases_the_lock_of_its_own_pod(pod: Pod
     ran = finish(pod, process)
     assert (outage.hits, ran.steps[-1]) == (3, ("state-push", 0))
     assert (stored_state(pod), lock_holder(pod)) == (NEW_STATE, None)
-    assert "unsavedState" not in ran.result
+    assert not ran.result["unsaved_state"]
     assert ran.error["tail"].startswith("the runner saved the state of this run afterwards\n")
     assert not recorded_progress(pod).interrupted
 
@@ -142,7 +142,7 @@ def test_state_of_a_crashed_runtime_is_uploaded_with_the_next_serial(
         pod.client.patch(SECRET, BASE, {"data": {"tfstate": base64.b64encode(state(8)).decode()}}, TEAM)
     proceed(pod)
     ran = finish(pod, process)
-    assert ("unsavedState" in ran.result) is foreign_write
+    assert bool(ran.result["unsaved_state"]) is foreign_write
     expected = json.loads(gzip.decompress(state(8))) if foreign_write else partial | {"serial": serial}
     assert stored_state(pod) == expected
     assert set(recorded_progress(pod).untracked(())) == {"aws_a.started"}
@@ -156,7 +156,7 @@ def test_upload_after_a_crash_succeeds_if_its_first_response_is_lost(pod: Pod) -
     proceed(pod)
     ran = finish(pod, process)
     assert lost.hits == 1
-    assert "unsavedState" not in ran.result
+    assert not ran.result["unsaved_state"]
     assert stored_state(pod) == NEW_STATE
 
 
@@ -186,7 +186,7 @@ def test_upload_never_overwrites_a_newer_state(pod: Pod) -> None:
     pod.put(BASE, state(serial=9))
     proceed(pod)
     ran = finish(pod, process)
-    assert "another process wrote serial 9" in ran.result["unsavedState"]
+    assert "another process wrote serial 9" in ran.result["unsaved_state"]
     assert (stored_state(pod)["serial"], lock_holder(pod)) == (9, None)
     assert set(recorded_progress(pod).untracked(())) == {"aws_a.x", "aws_b.y"}
 
@@ -211,7 +211,7 @@ def test_upload_ends_at_the_deadline_and_reports_the_cause(pod: Pod) -> None:
     process.send_signal(signal.SIGTERM)
     ran = finish(pod, process)
     assert ran.steps[-1] == ("state-push", 1)
-    assert "403" in ran.result["unsavedState"]
+    assert "403" in ran.result["unsaved_state"]
     assert recorded_progress(pod).interrupted
     assert "403" in recorded_progress(pod).uncertain
 

@@ -13,9 +13,13 @@ from captf_controllers.jobs.attachments import (
     read_debug_log,
     read_plan_diff,
     read_saved_log,
+    read_saved_result,
     report_metadata,
     report_secrets,
 )
+from captf_controllers.jobs.podspec import controller_reference
+from captf_controllers.jobs.result import parse_result
+from captf_controllers.jobs.views import view_job
 from captf_controllers.localenv.environment import find_runtime, write_runtime
 from captf_runtime.testing.faults import Match, forbidden
 
@@ -62,6 +66,18 @@ def test_run_that_needs_approval_saves_a_diff_and_no_log(
         pod.client, owner, "job-1", ran.result["plan"]["hash"]
     )
     assert read_saved_log(pod.client, owner) is None
+
+
+def test_plan_that_exceeds_the_termination_message_is_read_from_its_report(pod: Pod, owner: Owner) -> None:
+    addresses = [f'module.role.hv_vm.node["workers-{number:05}"]' for number in range(500)]
+    pod.image.plan(*(change(address, "delete", before={}) for address in addresses))
+    assert pod.image.run("plan").exit == 0
+    message = pod.image.result_path.read_text()
+    job = view_job(
+        {"metadata": {"name": "job-1", "namespace": TEAM, "ownerReferences": [controller_reference(owner)]}}
+    )
+    plan = parse_result(message, lambda: read_saved_result(pod.client, job)).plan
+    assert (len(message) <= 1024, plan.delete, len(plan.resources)) == (True, 500, 50)
 
 
 def test_rejected_report_does_not_fail_the_run(pod: Pod, owner: Owner) -> None:

@@ -22,7 +22,12 @@ from captf_runtime.client.errors import Invalid
 from captf_runtime.objects import JOB, name_of
 
 IMPORTS = [{"address": "aws_vpc.main", "id": "vpc-1"}]
-PLAN = {"hash": "p2:1", "update": 1, "import": 1, "resources": ["module.role.aws_vpc.main (update, import)"]}
+PLAN = {
+    "hash": "p2:1",
+    "update": 1,
+    "imported": 1,
+    "resources": ["module.role.aws_vpc.main (update, import)"],
+}
 GUARDED, APPROVED = ["--guard-deletes"], ["--guard-deletes", "--expect-plan=p2:1"]
 ATTRIBUTES = {"id": "vpc-1", "password": "hunter2"}
 AWS = 'provider["registry.terraform.io/hashicorp/aws"]'

@@ -4,14 +4,28 @@ from __future__ import annotations
 
 import base64
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import Any, Literal
 
 from tests.support.environment.defaults import DIGEST, IMAGE, OUTPUTS, TEAM
 from tests.support.environment.states import StateActions
 from tests.support.fake_server import ValidatingApiServer
+from tests.support.job_requests import request_of
 
 from captf_controllers.api import ledger_keys, names, storage_keys
+from captf_controllers.runner.protocol.result import (
+    Changes,
+    Drift,
+    PlanSummary,
+    ResourceError,
+    Result,
+    Step,
+    send_result,
+)
+from captf_controllers.runner.report.attachments import RESULT_KEY
+from captf_controllers.runner.report.document import Failure
+from captf_runtime.client.errors import AlreadyExists, Forbidden
 from captf_runtime.objects import (
     JOB,
     POD,
@@ -44,6 +58,8 @@ class JobActions(StateActions):
 
     clock: VirtualClock
     server: ValidatingApiServer
+    #: The containers that a service mesh adds to each pod.
+    injected_containers = 0
 
     def jobs(self, name: str | None = None, *, op: str | None = None, namespace: str = TEAM) -> list[Object]:
         """Return the Jobs of the named object, or of all objects, oldest first."""
@@ -147,14 +163,16 @@ class JobActions(StateActions):
         serial: int | None = None,
         plan: Mapping[str, Any] | None = None,
         drift: Mapping[str, Any] | None = None,
-        errors: tuple[str, ...] = (),
+        errors: Sequence[ResourceError] = (),
         error_fields: Mapping[str, Any] | None = None,
+        message: str | None = None,
         **fields: Any,
     ) -> None:
         """End a Job as the runner and the Job controller would.
 
         A successful apply writes a state with the outputs in ``state`` and with ``resources`` resources. A successful
-        destroy empties the state. ``fields`` are added to the result document, and ``error_fields`` to its error.
+        destroy empties the state. ``fields``, ``error_fields``, ``plan`` and ``drift`` are fields of the `Result` and
+        of its parts. ``message`` replaces the termination message, as for a runner of another release.
         """
         namespace, name = namespace_of(job), name_of(job)
         op = labels_of(job)["captf.infrastructure.cluster.x-k8s.io/op"]
@@ -165,11 +183,17 @@ class JobActions(StateActions):
             self._write_state(job, "restore", state, resources, serial)
         if outcome == "succeeded":
             self._write_state(job, op, state, resources, serial)
-        message = self._result(op, outcome, tail, steps, plan, drift, errors)
-        if error_fields:
-            fields["error"] = json.loads(message)["error"] | dict(error_fields)
-        if message and any(fields.values()):
-            message = json.dumps(json.loads(message) | fields)
+        if outcome in ("no-result", "pull-failed"):
+            message = ""
+        elif message is None:
+            result = _result(op, outcome, steps, **{name: value for name, value in fields.items() if value})
+            result.plan = PlanSummary(**plan) if plan is not None else None
+            result.drift = Drift(**{"detected": True, **drift}) if drift is not None else None
+            if outcome != "succeeded":
+                result.error = _failure(
+                    op, outcome, steps[-1], **{"tail": tail, "resources": errors, **(error_fields or {})}
+                ).reported()
+            message = self._termination_message(job, result)
         now = format_time(self.clock.now())
         if "apply" not in steps:
             self.record_progress(job)
@@ -218,52 +242,27 @@ class JobActions(StateActions):
             status["completionTime"] = now
         self.client.patch(JOB, name_of(job), {"status": status}, namespace_of(job), subresource="status")
 
-    @staticmethod
-    def _result(
-        op: str,
-        outcome: Outcome,
-        tail: str,
-        steps: tuple[str, ...],
-        plan: Mapping[str, Any] | None,
-        drift: Mapping[str, Any] | None,
-        errors: tuple[str, ...],
-    ) -> str:
-        if outcome in ("no-result", "pull-failed"):
-            return ""
-        document: dict[str, Any] = {
-            "version": 1,
-            "op": op,
-            "image": {"ref": IMAGE},
-            "runtime": {"version": "1.11.4"},
-            "steps": [
-                {
-                    "name": step if step != "apply" else op,
-                    "seconds": 0.5,
-                    "exit": 0 if outcome == "succeeded" else 1,
-                }
-                for step in steps
-            ],
-        }
-        if plan is not None:
-            document["plan"] = plan
-        if drift is not None:
-            document["drift"] = {"detected": True, **drift}
-        if outcome == "succeeded":
-            document["changes"] = {"add": 1, "change": 0, "destroy": 0, "import": 0}
-        else:
-            kind = {
-                "failed": "step",
-                "deadline": "interrupted",
-                "interrupted": "interrupted",
-                "image-layout": "image-layout",
-                "blocked": "blocked",
-                "plan-changed": "plan-changed",
-            }[outcome]
-            step: str | None = op if steps[-1] == "apply" else steps[-1]
-            if kind not in ("step", "interrupted"):
-                step = None
-            document["error"] = {"kind": kind, "step": step, "tail": tail, "resources": errors}
-        return json.dumps(document)
+    def _termination_message(self, job: Object, result: Result) -> str:
+        """Send the result as the runner does, and cut the message like `normalizeStatus` of the kubelet."""
+        messages: list[bytes] = []
+        send_result(result, messages.append, partial(self._save_result, job))
+        pod = job["spec"]["template"]["spec"]
+        containers = len(pod["containers"]) + len(pod.get("initContainers", ())) + self.injected_containers
+        return messages[-1][: min(4096, (12 << 10) // containers)].decode(errors="replace")
+
+    def _save_result(self, job: Object, document: bytes) -> bool:
+        request = request_of(job)
+        name = request.reports["result"]
+        data = {RESULT_KEY: base64.b64encode(document).decode()}
+        secret = {"metadata": {**request.report_metadata, "name": name}, "data": data}
+        try:
+            try:
+                self.client.create(SECRET, secret, request.namespace)
+            except AlreadyExists:
+                self.client.patch(SECRET, name, secret, request.namespace)
+        except Forbidden:
+            return False
+        return True
 
     def _write_state(
         self,
@@ -300,6 +299,18 @@ class JobActions(StateActions):
         suffix = names.state_suffix(namespace, kind, name)
         backup = self.reader.get(SECRET, names.state_backup(suffix, int(serial)), namespace)
         self.write_state(kind, name, payload=base64.b64decode(backup["data"]["tfstate"]), namespace=namespace)
+
+
+def _result(op: str, outcome: Outcome, steps: Sequence[str], **fields: Any) -> Result:
+    succeeded = outcome == "succeeded"
+    ran = [Step(op if step == "apply" else step, 0 if succeeded else 1, 0.5) for step in steps]
+    return Result("1.11.4", ran, **{"changes": Changes(add=1) if succeeded else None, **fields})
+
+
+def _failure(op: str, outcome: Outcome, last_step: str, **fields: Any) -> Failure:
+    kind = {"failed": "step", "deadline": "interrupted"}.get(outcome, outcome)
+    step = op if last_step == "apply" else last_step
+    return Failure(kind, step if kind in ("step", "interrupted") else None, **fields)
 
 
 def _finished(job: Object) -> bool:

@@ -11,7 +11,7 @@ from tests.support.job_objects import at, finished, job, pod, pod_object, result
 from captf_controllers.api.workspace import LastRun
 from captf_controllers.job_sample import Changes, Drifted
 from captf_controllers.jobs.outcomes import classify
-from captf_controllers.jobs.result import PlanSummary
+from captf_controllers.jobs.plan_summary import api_summary
 from captf_controllers.jobs.summaries import (
     apply_observation,
     cannot_start_observation,
@@ -23,6 +23,8 @@ from captf_controllers.jobs.summaries import (
     sample_of,
 )
 from captf_controllers.jobs.views import Stop, pod_facts
+from captf_controllers.runner.protocol.result import PlanSummary, ResourceError
+from captf_controllers.runner.report.document import Failure
 
 NAME = "captf-m-web-apply-a1-abc123"
 DEADLINE = {"reason": "DeadlineExceeded"}
@@ -36,9 +38,7 @@ def ended(op, outcome, *, message="", pod_fields=None, **fields):
 
 
 def failure(kind="step", step="apply", resources=(), tail="Error: boom", **more):
-    document = json.loads(result(kind=kind, step=step, **more))
-    document["error"] |= {"resources": list(resources), "tail": tail}
-    return json.dumps(document)
+    return result(error=Failure(kind, step, tail, resources).reported(), **more)
 
 
 def condition_of(job):
@@ -109,7 +109,7 @@ def test_outcome_sets_the_condition_status_and_reason(finished_job, status, reas
     "finished_job",
     [
         ended("destroy", "Failed", message=failure("interrupted")),
-        ended("plan", "Complete", message=result(op="plan", plan={"hash": "p2:ab"})),
+        ended("plan", "Complete", message=result(plan={"hash": "p2:ab"})),
     ],
 )
 def test_interrupted_destroy_and_successful_plan_leave_the_condition_unchanged(finished_job):
@@ -117,14 +117,18 @@ def test_interrupted_destroy_and_successful_plan_leave_the_condition_unchanged(f
 
 
 def test_deadline_message_includes_the_resource_errors():
-    message = failure("interrupted", resources=["net.a: in use"], tail="net.a: Error: in use")
+    message = failure(
+        "interrupted", resources=[ResourceError("net.a", "in use")], tail="net.a: Error: in use"
+    )
     shown = condition_of(ended("destroy", "Failed", message=message, **DEADLINE)).message
     assert "net.a: Error: in use" in shown
     assert "spec.jobs.activeDeadlineSeconds" in shown
 
 
 def test_failure_message_has_the_step_and_the_error_once():
-    message = failure(step="apply", resources=["aws_vpc.a: boom"], tail="aws_vpc.a: Error: boom")
+    message = failure(
+        step="apply", resources=[ResourceError("aws_vpc.a", "boom")], tail="aws_vpc.a: Error: boom"
+    )
     found = condition_of(ended("apply", "Failed", message=message))
     assert found.message == f"Job {NAME}: step apply failed: aws_vpc.a: Error: boom"
     without = condition_of(ended("apply", "Failed", message=failure(step="init", tail="Error: x\nmore")))
@@ -140,12 +144,12 @@ def test_pull_failure_is_reported_on_the_condition_of_the_operation():
 
 
 def test_plan_counts_show_the_rarer_kinds_only_when_there_are_any():
-    assert plan_counts(PlanSummary(hash="p2:a", create=1, delete=2)) == (
+    assert plan_counts(api_summary(PlanSummary(hash="p2:a", create=1, delete=2))) == (
         "1 to create, 0 to update, 0 to replace, 2 to delete"
     )
-    assert plan_counts(PlanSummary(hash="p2:a", imported=1, move=2, forget=3, output_changes=4)).endswith(
-        "1 to import, 2 to move, 3 to forget, 4 outputs to change"
-    )
+    assert plan_counts(
+        api_summary(PlanSummary(hash="p2:a", imported=1, move=2, forget=3, output_changes=4))
+    ).endswith("1 to import, 2 to move, 3 to forget, 4 outputs to change")
 
 
 class TestLastRun:
@@ -153,7 +157,7 @@ class TestLastRun:
         return json.loads(msgspec.json.encode(run))
 
     def test_failure_has_its_steps_and_error(self):
-        message = failure(step="apply", resources=["a: b"], steps=("init", "apply"))
+        message = failure(step="apply", resources=[ResourceError("a", "b")], steps=("init", "apply"))
         assert self.wire(last_run(ended("apply", "Failed", message=message))) == {
             "job": NAME,
             "operation": "apply",
@@ -170,10 +174,10 @@ class TestLastRun:
 
     def test_drift_is_set_only_when_detected(self):
         drift = {"detected": True, "update": 1, "resources": ["a.b"]}
-        found = last_run(ended("drift", "Complete", message=result(op="drift", drift=drift)))
+        found = last_run(ended("drift", "Complete", message=result(drift=drift)))
         assert (found.drift.update, found.drift.resources) == (1, ("a.b",))
         none = {"detected": False}
-        assert last_run(ended("drift", "Complete", message=result(op="drift", drift=none))).drift is None
+        assert last_run(ended("drift", "Complete", message=result(drift=none))).drift is None
 
     def test_without_a_result_only_the_job_is_known(self):
         assert self.wire(last_run(ended("apply", "Failed"))) == {"job": NAME, "operation": "apply"}
@@ -184,7 +188,7 @@ class TestLastRun:
 
 class TestSample:
     def test_success_has_durations_and_changes(self):
-        changes = {"add": 2, "change": 0, "destroy": 1, "import": 3}
+        changes = {"add": 2, "change": 0, "destroy": 1, "imported": 3}
         message = result(steps=("init", "apply"), changes=changes)
         done = ended("apply", "Complete", message=message, created=-20)
         sample = sample_of(done, [done])
@@ -214,7 +218,7 @@ class TestSample:
 
     def test_drift_check_has_the_drift_counts(self):
         drift = {"detected": True, "create": 1, "replace": 2}
-        done = ended("drift", "Complete", message=result(op="drift", drift=drift))
+        done = ended("drift", "Complete", message=result(drift=drift))
         assert sample_of(done, [done]).drifted == Drifted(create=1, replace=2)
 
 
@@ -231,5 +235,9 @@ def test_last_success_is_tracked_for_each_operation():
 
 
 def test_prevent_destroy_is_recognized_although_the_summary_was_shortened() -> None:
-    message = failure(step="plan", resources=["a.b: Instance cannot be destroyed"], tail="a.b: Error: Inst…")
+    message = failure(
+        step="plan",
+        resources=[ResourceError("a.b", "Instance cannot be destroyed")],
+        tail="a.b: Error: Inst…",
+    )
     assert condition_of(ended("destroy", "Failed", message=message)).cause == "PreventDestroy"

@@ -9,41 +9,78 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.support.job_objects import result
 
-from captf_controllers.jobs.result import EMPTY_PLAN_HASH, parse_result
+from captf_controllers.jobs.result import parse_result
+from captf_controllers.runner.protocol.result import (
+    EMPTY_PLAN_HASH,
+    PREVENT_DESTROY,
+    Changes,
+    PlanSummary,
+    ResourceError,
+    Result,
+    RunError,
+    Step,
+)
 
-EXAMPLE = {
-    "version": 1,
-    "op": "apply",
-    "image": {"ref": "registry/x:1", "providersMirror": True},
-    "runtime": {"command": ["/captf/runtime"], "version": "1.11.4"},
-    "steps": [{"name": "init", "exit": 0, "seconds": 1.2}],
-    "drift": None,
-    "error": None,
-    "changes": {"add": 1, "change": 0, "destroy": 0, "import": 1},
-    "plan": {
-        "hash": "p2:00ff",
-        "create": 1,
-        "update": 0,
-        "replace": 0,
-        "delete": 0,
-        "import": 1,
-        "move": 1,
-        "forget": 1,
-        "outputChanges": 1,
-        "resources": ["a.b (create)"],
-        "truncated": True,
-    },
-}
+EXAMPLE = {"version": 2, "runtime_version": "1.11.4", "steps": [["init", 0, 1.2]], "changes": {"add": 1}}
 
 
-def test_complete_document_is_parsed():
-    found = parse_result(json.dumps(EXAMPLE))
-    assert found.runtime_version == "1.11.4"
-    assert found.reached("init")
-    assert not found.reached("apply")
-    assert found.changes.imported == 1
-    assert (found.plan.hash, found.plan.output_changes, found.plan.truncated) == ("p2:00ff", 1, True)
-    assert not found.plan.is_empty
+def test_result_of_0_12_0_is_read_whole():
+    member, odd = 'vm.a["m1"]', 'disk.a["x: y, z"]'
+    document = {
+        "version": 1,
+        "op": "destroy",
+        "image": {"ref": "registry/x:1", "providersMirror": True},
+        "runtime": {"command": ["/captf/runtime"], "version": "1.11.4"},
+        "steps": [{"name": "init", "exit": 0, "seconds": 1.2}],
+        "drift": None,
+        "error": {
+            "kind": "step",
+            "step": "destroy",
+            "tail": "Error: boom",
+            "resources": [f"{member}: Instance cannot be destroyed", f"{odd}: quota: exceeded"],
+            "movedProviders": [["registry.terraform.io/a/b", "registry.opentofu.org/a/b"]],
+        },
+        "changes": {"add": 1, "change": 0, "destroy": 0, "import": 1},
+        "plan": {
+            "hash": "p2:00ff",
+            "import": 1,
+            "outputChanges": 2,
+            "changedSettings": "exports",
+            "vms": [f"{member} (replace, tainted)", "3 more"],
+        },
+        "verification": {"credentials": "ab", "matches": [0]},
+        "forgotten": f"{member}, {odd} and 7 more",
+        "forgottenIds": ["0123abcd", "4567abcd"],
+        "omitted": "vm.b (replace)",
+        "failedCreations": ["a.a", "a.b", "a.c", "a.d", "a.e", "9 more"],
+        "unsavedState": "connection refused",
+    }
+    assert parse_result(json.dumps(document)) == Result(
+        runtime_version="1.11.4",
+        steps=[Step("init", 0, 1.2)],
+        error=RunError(
+            "step",
+            "destroy",
+            "Error: boom",
+            (ResourceError(member, "Instance cannot be destroyed"), ResourceError(odd, "quota: exceeded")),
+            PREVENT_DESTROY,
+            (("registry.terraform.io/a/b", "registry.opentofu.org/a/b"),),
+        ),
+        changes=Changes(add=1, imported=1),
+        plan=PlanSummary(
+            "p2:00ff",
+            imported=1,
+            output_changes=2,
+            changed_settings="exports",
+            vms=tuple(document["plan"]["vms"]),
+            tainted_vms=(member,),
+        ),
+        verification=document["verification"],
+        forgotten=(member, odd),
+        omitted="vm.b (replace)",
+        failed_creations=tuple(document["failedCreations"]),
+        unsaved_state="connection refused",
+    )
 
 
 @pytest.mark.parametrize(
@@ -53,10 +90,12 @@ def test_complete_document_is_parsed():
         "{",
         "null",
         "[]",
-        json.dumps({**EXAMPLE, "version": 2}),
+        json.dumps({**EXAMPLE, "version": 3}),
         json.dumps({key: value for key, value in EXAMPLE.items() if key != "version"}),
         json.dumps(EXAMPLE)[:-1],
         json.dumps({**EXAMPLE, "steps": "none"}),
+        json.dumps({**EXAMPLE, "steps": [["init", 2**31, 0]]}),
+        json.dumps({**EXAMPLE, "verification": {"credentials": "not a fingerprint"}}),
         json.dumps({**EXAMPLE, "changes": {"add": -1}}),
         json.dumps({**EXAMPLE, "plan": {"hash": "not a hash"}}),
         json.dumps({**EXAMPLE, "padding": "x" * 5000}),
@@ -76,7 +115,7 @@ def test_strings_are_bounded_and_lose_control_characters():
         "kind": "step",
         "step": "s" * 100,
         "tail": "\x1b[31mé" + "é" * 400,
-        "resources": [f"a{i}: {'x' * 90}" for i in range(12)],
+        "resources": [{"address": f"a{i}", "summary": "x" * 90} for i in range(12)],
     }
     found = parse_result(json.dumps({**EXAMPLE, "error": error, "plan": None}, ensure_ascii=False))
     assert len(found.error.step.encode()) <= 64
@@ -87,7 +126,7 @@ def test_strings_are_bounded_and_lose_control_characters():
 
 def test_long_address_is_omitted_instead_of_truncated():
     drift = {"detected": True, "update": 2, "resources": ["a" * 513, "b"]}
-    found = parse_result(result(op="drift", drift=drift))
+    found = parse_result(result(drift=drift))
     assert found.drift.resources == ("b",)
     assert found.drift.update == 2
 
@@ -95,13 +134,13 @@ def test_long_address_is_omitted_instead_of_truncated():
 def test_long_plan_line_is_omitted_and_marks_the_plan_as_truncated():
     fits = "c" * 600
     plan = {"hash": "p2:ab", "delete": 3, "resources": ["a (delete)", "b" * 601, fits]}
-    found = parse_result(result(op="plan", plan=plan))
+    found = parse_result(result(plan=plan))
     assert found.plan.resources == ("a (delete)", fits)
     assert found.plan.truncated
 
 
 def test_empty_plan_is_recognized_by_its_hash():
-    found = parse_result(result(op="plan", plan={"hash": EMPTY_PLAN_HASH}))
+    found = parse_result(result(plan={"hash": EMPTY_PLAN_HASH}))
     assert found.plan.is_empty
 
 
@@ -121,7 +160,7 @@ _JSON = st.recursive(
 
 @given(
     st.fixed_dictionaries(
-        {"version": st.just(1)},
+        {"version": st.sampled_from([1, 2])},
         optional={
             "steps": _JSON,
             "error": _JSON,
@@ -129,6 +168,8 @@ _JSON = st.recursive(
             "plan": _JSON,
             "changes": _JSON,
             "op": _JSON,
+            "report": _JSON,
+            "forgotten": _JSON,
         },
     )
 )

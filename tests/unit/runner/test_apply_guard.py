@@ -195,7 +195,7 @@ def test_scaling_group_is_updated_but_not_replaced(keep: Keep) -> None:
 
 
 def test_changes_that_are_left_out_are_no_drift() -> None:
-    assert not review(Keep.MEMBERS, forced(VM), change(DISK, "update")).plan.drift()["detected"]
+    assert not review(Keep.MEMBERS, forced(VM), change(DISK, "update")).plan.drift().detected
 
 
 @pytest.mark.parametrize(

@@ -8,6 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.support.fake_runtime import failure
 
+from captf_controllers.runner.protocol.result import Changes, ResourceError
 from captf_controllers.runner.terraform import diagnostics
 from captf_controllers.runner.terraform.diagnostics import (
     Diagnostic,
@@ -43,7 +44,7 @@ def test_plan_summary_is_not_reported_as_applied_changes() -> None:
     reader, counts = UiReader(str), {"add": 1, "change": "x", "remove": 3, "import": 4}
     for operation, expected in (
         ("plan", None),
-        ("apply", {"add": 1, "change": 0, "destroy": 3, "import": 4}),
+        ("apply", Changes(add=1, change=0, destroy=3, imported=4)),
     ):
         reader.read(json.dumps({"type": "change_summary", "changes": counts | {"operation": operation}}))
         assert reader.changes == expected
@@ -155,19 +156,19 @@ def test_failed_resource_comes_from_diagnostic_hook_or_snippet() -> None:
         Diagnostic("warning", "not me", "", "a.warning", ""),
     ]
     assert failed_resources(found, ["a.named", "a.first"]) == [
-        "a.own: own",
-        "a.first: failed",
-        "a.named: named",
-        "data.x.y: source",
+        ResourceError("a.own", "own"),
+        ResourceError("a.first", "failed"),
+        ResourceError("a.named", "named"),
+        ResourceError("data.x.y", "source"),
     ]
 
 
 def test_resources_are_bounded_and_unique() -> None:
     same = [error("x", address="a")] * 3
-    assert failed_resources(same, []) == ["a: x"]
+    assert failed_resources(same, []) == [ResourceError("a", "x")]
     many = [error("x", address=f"a{i}") for i in range(12)]
     assert len(failed_resources(many, [])) == 10
-    assert len(failed_resources([error("x" * 600, address="a")], [])[0]) == 512
+    assert len(failed_resources([error("x" * 600, address="a")], [])[0].summary) == 512
 
 
 def test_block_address_is_parsed_from_the_snippet() -> None:

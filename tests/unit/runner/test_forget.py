@@ -7,8 +7,6 @@ from pathlib import Path
 import pytest
 from tests.support.fake_runtime import FakeImage, change, prints
 
-from captf_controllers.runner.plan.missing import resource_id
-
 
 @pytest.fixture(params=[("create", "forget"), ("forget", "create")], ids="-".join)
 def image(tmp_path: Path, request: pytest.FixtureRequest) -> FakeImage:
@@ -21,8 +19,7 @@ def test_guarded_replacement_needs_approval_and_is_reported(image: FakeImage) ->
     blocked = image.run("apply", "--guard-deletes", "--inputs-hash=h")
     assert (blocked.error["kind"], blocked.result["plan"]["forget"]) == ("blocked", 1)
     approved = image.run("apply", f"--expect-plan={blocked.result['plan']['hash']}")
-    assert (approved.exit, approved.result["forgotten"]) == (0, "disk.a")
-    assert approved.result["forgottenIds"] == [resource_id("disk.a")]
+    assert (approved.exit, approved.result["forgotten"]) == (0, ["disk.a"])
 
 
 @pytest.mark.parametrize(
@@ -34,7 +31,7 @@ def test_replacement_without_a_reviewed_plan_needs_the_annotation(image: FakeIma
     assert (rejected.exit, rejected.calls[-1][0]) == (1, "show")
     assert "captf.io/allow-forget=true" in rejected.error["tail"]
     allowed = image.run("apply", *flags, "--allow-forget")
-    assert (allowed.exit, allowed.result["forgotten"]) == (0, "disk.a")
+    assert (allowed.exit, allowed.result["forgotten"]) == (0, ["disk.a"])
 
 
 @pytest.mark.parametrize(

@@ -12,7 +12,6 @@ from tests.support.examples import examples
 from tests.support.fake_runtime import change
 
 from captf_controllers.runner.plan.summary import (
-    EMPTY_PLAN_HASH,
     SENSITIVE_EXPORTS,
     Number,
     PlanError,
@@ -21,6 +20,7 @@ from captf_controllers.runner.plan.summary import (
     parse_plan,
 )
 from captf_controllers.runner.plan.varying import PlanDigests
+from captf_controllers.runner.protocol.result import EMPTY_PLAN_HASH
 from captf_controllers.runner.redaction import Redactor, add_plan
 
 KEY = bytes(range(32))
@@ -68,7 +68,7 @@ UPLOAD = planned("upload", "update", **NEW_URL)
     ],
 )
 def test_files_of_the_job_cause_no_drift(resources: list[str], drifted: str) -> None:
-    assert parse_plan(document(*resources)).drift()["resources"] == drifted.split()
+    assert parse_plan(document(*resources)).drift().resources == drifted.split()
 
 
 def effect_text(actions: str, **details: Any) -> str:
@@ -77,7 +77,7 @@ def effect_text(actions: str, **details: Any) -> str:
 
 
 def test_fingerprint_vectors() -> None:
-    assert [parse_plan(document(one)).summarise(KEY)["hash"] for one in (CREATED, UPDATED)] == [
+    assert [parse_plan(document(one)).summarise(KEY).hash for one in (CREATED, UPDATED)] == [
         "p2:88cbdcb078b7e7222f6b3b5bfa59550d616fbe50d532919cf8429520de15ad74",
         "p2:449c4dc030bd11ae3be483da905cf43d62da79c27755f563554b675c795cf50d",
     ]
@@ -87,14 +87,14 @@ def test_plan_without_effects_has_the_empty_hash() -> None:
     noop = json.dumps(change("a", "no-op", before={"x": 1}, after={"x": 1}))
     nothing = json.dumps(change("b"))
     plan = parse_plan(document(noop, nothing, outputs='{"o":{"actions":["no-op"]}}'))
-    assert plan.summarise(KEY)["hash"] == EMPTY_PLAN_HASH
-    assert plan.summarise(b"k" * 40)["hash"] == EMPTY_PLAN_HASH
+    assert plan.summarise(KEY).hash == EMPTY_PLAN_HASH
+    assert plan.summarise(b"k" * 40).hash == EMPTY_PLAN_HASH
 
 
 def test_hash_depends_on_the_key_and_not_on_the_order() -> None:
-    forward = parse_plan(document(CREATED, UPDATED)).summarise(KEY)["hash"]
-    assert forward == parse_plan(document(UPDATED, CREATED)).summarise(KEY)["hash"]
-    assert forward != parse_plan(document(CREATED, UPDATED)).summarise(KEY[::-1])["hash"]
+    forward = parse_plan(document(CREATED, UPDATED)).summarise(KEY).hash
+    assert forward == parse_plan(document(UPDATED, CREATED)).summarise(KEY).hash
+    assert forward != parse_plan(document(CREATED, UPDATED)).summarise(KEY[::-1]).hash
 
 
 def test_approval_holds_whether_or_not_the_state_has_the_marks_of_the_exports() -> None:
@@ -109,8 +109,8 @@ def test_hash_includes_output_names() -> None:
     plan = parse_plan(document(outputs=output))
     mac = hmac.new(KEY, b'{"after":"v"}', hashlib.sha256).hexdigest()
     line = f"output.o|create|{mac}".encode()
-    assert plan.summarise(KEY)["hash"] == "p2:" + hashlib.sha256(line).hexdigest()
-    assert plan.summarise(KEY)["outputChanges"] == 1
+    assert plan.summarise(KEY).hash == "p2:" + hashlib.sha256(line).hexdigest()
+    assert plan.summarise(KEY).output_changes == 1
 
 
 @pytest.mark.parametrize(
@@ -209,23 +209,23 @@ def test_counts_and_listed_resources() -> None:
     outputs = json.dumps({"a": {"actions": ["create"]}, "b": {"actions": ["no-op"]}, **endpoint})
     plan = parse_plan(document(*map(json.dumps, [*listed.values(), change("p", "no-op")]), outputs=outputs))
     summary = plan.summarise(KEY)
-    assert (summary["create"], summary["update"], summary["replace"], summary["delete"]) == (2, 2, 2, 1)
-    assert (summary["forget"], summary["import"], summary["move"], summary["outputChanges"]) == (2, 1, 1, 2)
-    assert summary["resources"] == sorted([*listed, "output.control_plane_endpoint (update)"])
-    assert "truncated" not in summary
+    assert (summary.create, summary.update, summary.replace, summary.delete) == (2, 2, 2, 1)
+    assert (summary.forget, summary.imported, summary.move, summary.output_changes) == (2, 1, 1, 2)
+    assert summary.resources == sorted([*listed, "output.control_plane_endpoint (update)"])
+    assert not summary.truncated
     assert [item.name for item in plan.needing_approval()] == ["x", "w", "v", "o"]
     drift = plan.drift()
-    assert (drift["create"], drift["update"], drift["replace"], drift["delete"]) == (2, 2, 2, 1)
-    assert tuple(drift["resources"]) == ("z", "y", "x", "w", "v", "r", "o")
-    assert drift["detected"]
+    assert (drift.create, drift.update, drift.replace, drift.delete) == (2, 2, 2, 1)
+    assert tuple(drift.resources) == ("z", "y", "x", "w", "v", "r", "o")
+    assert drift.detected
 
 
 def test_long_resource_lists_are_truncated() -> None:
     plan = parse_plan(document(*(json.dumps(change(f"r{i:03}", "create")) for i in range(51))))
     summary = plan.summarise(KEY)
-    assert len(summary["resources"]) == 50
-    assert summary["truncated"]
-    assert plan.drift()["resources"] == [f"r{i:03}" for i in range(20)]
+    assert len(summary.resources) == 50
+    assert summary.truncated
+    assert plan.drift().resources == [f"r{i:03}" for i in range(20)]
 
 
 @pytest.mark.parametrize(
@@ -293,6 +293,6 @@ def test_forgets_deposed_objects_and_actions_are_counted_listed_and_hashed() -> 
         return parse_plan(json.dumps(plan).encode()).summarise(KEY)
 
     found = summary()
-    assert [found[kind] for kind in ("create", "forget", "replace", "delete", "invoke")] == [1, 1, 0, 1, 1]
-    assert found["resources"] == ["action.d (invoke)", "b (forget,create)", "c (delete, deposed)"]
-    assert len({found["hash"], summary(deposed="")["hash"], summary(payload="y")["hash"]}) == 3
+    assert (found.create, found.forget, found.replace, found.delete, found.invoke) == (1, 1, 0, 1, 1)
+    assert found.resources == ["action.d (invoke)", "b (forget,create)", "c (delete, deposed)"]
+    assert len({found.hash, summary(deposed="").hash, summary(payload="y").hash}) == 3

@@ -36,7 +36,7 @@ def test_error_of_more_than_a_mebibyte_is_reported_and_shortened_in_the_log(tmp_
     error = failure("the API rejected the request", detail="page " * (220 << 10), address="vm.a")
     image.script("destroy", f"{prints(error)}exit 1")
     done = image.run("destroy")
-    assert done.error["resources"] == ["vm.a: the API rejected the request"]
+    assert done.error["resources"] == [{"address": "vm.a", "summary": "the API rejected the request"}]
     assert "Error: the API rejected the request\n  with vm.a\npage " in done.log
     assert len(done.log) < 64 << 10
 

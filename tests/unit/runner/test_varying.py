@@ -44,7 +44,7 @@ def test_approval_accepts_only_another_value_of_the_varying_attribute(actions: s
 
     def is_approved(now: PlanDigests) -> bool:
         marked = now.marked(now.varying(saved, compare=False))
-        return marked.summarise(KEY)["hash"] == submitted.summarise(KEY)["hash"]
+        return marked.summarise(KEY).hash == submitted.summarise(KEY).hash
 
     assert is_approved(digests(server(3, actions=actions)))
     assert not is_approved(digests(server(3, "large", actions)))
@@ -58,7 +58,7 @@ def test_forged_list_of_varying_attributes_does_not_match_the_approved_hash() ->
     now = digests(server(2, "large"))
     forged = now.marked(now.varying(now.encode(frozenset(now.values)), compare=False))
     assert len(forged.varying_attributes()) == 2
-    assert forged.summarise(KEY)["hash"] != submitted.summarise(KEY)["hash"]
+    assert forged.summarise(KEY).hash != submitted.summarise(KEY).hash
 
 
 def test_name_of_a_varying_attribute_ends_at_a_sensitive_value() -> None:

@@ -15,13 +15,14 @@ from captf_controllers.runner.plan.missing import resource_id
 from captf_controllers.runner.plan.not_found_verification import Step
 from captf_controllers.runner.plan.provider_table import KNOWN_VM_TYPES, is_vm
 from captf_controllers.runner.plan.refresh_result import RefreshResult
-from captf_controllers.runner.plan.summary import EMPTY_PLAN_HASH, Plan, PlanError
+from captf_controllers.runner.plan.summary import Plan, PlanError
 from captf_controllers.runner.plan.verification_request import (
     REQUEST_FILE,
     PodCredentials,
     parse_verification,
 )
 from captf_controllers.runner.plan.verification_result import verification_result
+from captf_controllers.runner.protocol.result import EMPTY_PLAN_HASH
 
 ACCEPTED = {
     "salt": "other",
@@ -423,7 +424,7 @@ def test_fingerprint_depends_on_the_secret_salt() -> None:
 
 
 def test_plan_that_only_forgets_missing_resources_is_not_empty() -> None:
-    assert Plan({}, (), (), ("vm",)).summarise(bytes(32))["hash"] != EMPTY_PLAN_HASH
+    assert Plan({}, (), (), ("vm",)).summarise(bytes(32)).hash != EMPTY_PLAN_HASH
 
 
 @pytest.mark.parametrize("op", ["apply", "refresh", "destroy"])

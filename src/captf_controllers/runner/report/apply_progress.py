@@ -38,7 +38,7 @@ from captf_controllers.runner.log import Log
 from captf_controllers.runner.plan.resource_types import has_side_effects
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
-from captf_controllers.text import truncate
+from captf_controllers.text import first_entries, truncate
 
 #: The room for addresses. Kubernetes limits all annotations of an object to 256 KiB together.
 MAX_BYTES = 96 << 10
@@ -49,6 +49,8 @@ _CONFLICT_ATTEMPTS = 5
 #: Before and after the runtime runs, a write outlasts throttling or an outage of this length.
 _RETRY_SECONDS = 15.0
 _COUNT_PERIOD = 30.0
+_MAX_FAILED_CREATIONS = 5
+_ADDRESS_BYTES = 128
 
 
 class RecordMismatchError(Exception):
@@ -156,7 +158,7 @@ class Progress:
             failed: the resources whose creation began and failed, and that the state does not track.
         """
         self._unanswered = unanswered
-        self._failed = failed
+        self._failed = listed_creations(failed)
         self._dirty |= bool(unanswered)
         if state_saved:
             self._creating = {name: since for name, since in self._creating.items() if name in unknown}
@@ -280,6 +282,11 @@ class DestroyProgress:
             self._written = done, planned
         except ApiError as error:
             self._log.warning("the progress of the destroy could not be recorded", reason=str(error))
+
+
+def listed_creations(addresses: Sequence[str]) -> list[str]:
+    """Return the failed creations as a user sees them: the first addresses, and the number of the others."""
+    return first_entries(addresses, _MAX_FAILED_CREATIONS, _ADDRESS_BYTES)
 
 
 def _now() -> str:

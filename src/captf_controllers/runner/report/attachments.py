@@ -1,4 +1,4 @@
-"""Saves the reports of a run that are too large for the termination message: a plan's diff and its logs.
+"""Saves the reports that are too large for the termination message: a plan's diff, logs, a large result.
 
 Each report is one Secret per object, which the next report of the same type replaces. The object owns the Secret, so a
 report outlives the pod and the Job, and is garbage collected with the object.
@@ -19,6 +19,9 @@ from captf_controllers.runner.protocol.request import Request
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.text import encoded
+
+#: The key of the encoded result in its report.
+RESULT_KEY = "result.json"
 
 #: The most bytes of a debug log that are saved, before and after compression.
 MAX_DEBUG_BYTES = 4 << 20
@@ -61,18 +64,18 @@ def read_plan_report(settings: Request, environ: Mapping[str, str], log: Log) ->
 
 def save_report(
     settings: Request,
-    report: Literal["plan", "log", "debug"],
+    report: Literal["plan", "log", "debug", "result"],
     data: Mapping[str, str | bytes],
     environ: Mapping[str, str],
     log: Log,
-) -> None:
+) -> bool:
     """Create or replace the Secret of a report. It holds `data`, and the Job's name under the key `job`.
 
-    The caller must have redacted `data`. A failure is logged and does not change the outcome of the run. Nothing is
-    saved if the Job does not ask for reports.
+    The caller must have redacted `data`. Return whether the report was saved. A failure is logged, and nothing is
+    saved if the Job does not ask for this report.
     """
     if report not in settings.reports:
-        return
+        return False
     body = {
         key: base64.b64encode(encoded(text) if isinstance(text, str) else text).decode()
         for key, text in data.items()
@@ -81,3 +84,5 @@ def save_report(
         Sidecar.of(environ).call("PUT", f"/reports/{report}", body, timeout=_TIMEOUT)
     except ApiError as error:
         log.warning(f"the {report} of this run could not be saved", reason=str(error))
+        return False
+    return True

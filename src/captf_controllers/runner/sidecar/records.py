@@ -21,7 +21,7 @@ from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.api_client import ServiceAccount, path_of
 from captf_controllers.text import truncate
 
-REPORTS = ("plan", "log", "debug")
+REPORTS = ("plan", "log", "debug", "result")
 MAX_EVENTS = 1000
 
 # The timeout is short, because a state write may be waiting behind the request.

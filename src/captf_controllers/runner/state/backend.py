@@ -18,8 +18,9 @@ from captf_controllers.json_paths import json_object
 from captf_controllers.runner.backoff import retry
 from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.plan.summary import Number, canonical
+from captf_controllers.runner.protocol.result import Step
 from captf_controllers.runner.redaction import add_state
-from captf_controllers.runner.report.document import Failure, Step
+from captf_controllers.runner.report.document import Failure
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.state.local_files import restore_files

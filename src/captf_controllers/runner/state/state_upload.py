@@ -13,7 +13,7 @@ from http import HTTPStatus
 from pathlib import Path
 
 from captf_controllers.runner.backoff import retry
-from captf_controllers.runner.report.document import Step
+from captf_controllers.runner.protocol.result import Step
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.client import Sidecar
 from captf_controllers.runner.state.restoration import MAX_STORED_BYTES

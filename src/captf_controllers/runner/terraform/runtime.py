@@ -14,8 +14,9 @@ from typing import NoReturn
 from captf_controllers.json_paths import json_object, text_at
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.protocol.request import Request
+from captf_controllers.runner.protocol.result import Step
 from captf_controllers.runner.redaction import MountedSecrets, Redactor
-from captf_controllers.runner.report.document import Failure, Step, round_seconds
+from captf_controllers.runner.report.document import Failure, round_seconds
 from captf_controllers.runner.terraform import diagnostics
 from captf_controllers.runner.terraform.diagnostics import Diagnostic, UiReader
 from captf_controllers.runner.terraform.held_output import HeldOutput

@@ -39,7 +39,8 @@ from captf_runtime.testing.kubelet.process import ContainerProcess, StartError
 from captf_runtime.testing.kubelet.sources import NotReady, Sources, expand, write_files
 from captf_runtime.testing.kubelet.status import Container, pod_status
 
-_MESSAGE_BYTES = 4096
+#: The limits of the termination messages of one container and of a whole pod. See `normalizeStatus` in the kubelet.
+_MESSAGE_BYTES, _POD_MESSAGE_BYTES = 4096, 12 << 10
 _LOG_MESSAGE_BYTES, _LOG_MESSAGE_LINES = 2048, 80
 _FIRST_RETRY, _LONGEST_RETRY = 0.25, 2.0
 _LONGEST_PULL_RETRY = 30.0
@@ -345,6 +346,7 @@ class PodWorker(threading.Thread):
             message = stream.read(_MESSAGE_BYTES)
         if code and not message and container.spec["terminationMessagePolicy"] == "FallbackToLogsOnError":
             message = b"".join(read_log(self._log(container), _LOG_MESSAGE_LINES))[-_LOG_MESSAGE_BYTES:]
+        message = message[: _POD_MESSAGE_BYTES // len(self._all)]
         container.end(code, self._now(), message.decode("utf-8", "replace"))
 
     # Termination
