@@ -13,8 +13,9 @@ from typing import NamedTuple
 import click
 
 from captf_controllers.contract.rendering import MAIN_FILE, TFVARS_FILE, render
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
+from captf_controllers.runner.missing.verification import PodCredentials
 from captf_controllers.runner.protocol.request import Request, encode_request
+from captf_controllers.runner.protocol.verification import OTHER_PROVIDERS, REQUEST_FILE
 from captf_controllers.runner.terraform.workspace import drop_checksums
 from hack.bench.process_tree import Usage, measure_descendants
 from hack.sidecar_api import STATE_FIELDS, serve_state_file
@@ -64,7 +65,6 @@ class Module:
         self._runtime = image.runtime
         self._config = folder / "config"
         self._work = folder / "work"
-        self._fingerprint = ""
         self._environment = {
             "PATH": os.environ["PATH"],
             "HOME": str(folder),
@@ -95,7 +95,8 @@ class Module:
             **STATE_FIELDS,
         )
         self._environment["CAPTF_RESULT"] = str(result)
-        request = {"salt": "bench", "credentials": self._fingerprint, "allowMissing": operation == "apply"}
+        tested = {OTHER_PROVIDERS: ("bench", PodCredentials({}, {}, (), {}).fingerprint("bench"))}
+        request = {"salt": "bench", "tested": tested, "has_resources": operation != "apply"}
         (self._config / REQUEST_FILE).write_text(json.dumps(request))
         arguments = [encode_request(settings)]
         Path(self._environment["CAPTF_SIDECAR"]).unlink(missing_ok=True)
@@ -109,7 +110,6 @@ class Module:
             finally:
                 sidecar.terminate()
         document = json.loads(result.read_bytes())
-        self._fingerprint = document["verification"]["credentials"]
         return usage, [name for name, *_ in document["steps"]]
 
     def run_bare(self, operation: str, *, tuned: bool = False) -> Usage:
@@ -138,7 +138,6 @@ class Module:
     def reset(self) -> None:
         """Remove what a destroy has left, so that the next apply is a first apply."""
         (self._folder / "state").unlink(missing_ok=True)
-        self._fingerprint = ""
 
     def _run(self, command: Sequence[str], directory: Path, **settings: str) -> None:
         environment = self._environment | settings

@@ -305,8 +305,8 @@ class CloudEnvironment(Harness):
         secret = next((one for one in self.cache.list(SECRET, TEAM) if name_of(one) == name), {})
         if not at(secret, "metadata", "ownerReferences"):
             return frozenset()  # After an orphaning deletion, the Secret belongs to no cluster.
-        entries = json.loads(annotations_of(secret).get(ledger_keys.ACCEPTED_ACCESS, "[]"))
-        return frozenset(entry["credentials"] for entry in entries)
+        sources = json.loads(annotations_of(secret).get(ledger_keys.ACCEPTED_ACCESS, "{}"))
+        return frozenset(hash_ for tested in sources.values() for _, hash_ in tested.values())
 
     def record_new_jobs(self, *, restored: bool = False) -> list[Run]:
         """Create a `Run` for each Job that has none yet, and return these runs."""

@@ -81,7 +81,7 @@ def update_unread(fleet: Fleet, ref: ObjectRef) -> None:
 
 def remove_witnessed_values(fleet: Fleet, ref: ObjectRef) -> None:
     """Leave the records that v0.3.0 wrote."""
-    patch = {"metadata": {"annotations": {ledger_keys.WITNESSED_VALUES: None}}}
+    patch = {"metadata": {"annotations": {ledger_keys.VERIFIED_VALUES: None}}}
     fleet.env.client.patch(SECRET, names.durable_inputs_secret(*ref), patch, TEAM)
 
 

@@ -44,8 +44,8 @@ def request_refresh(env: CheckedEnvironment, ref: ObjectRef) -> None:
 
 #: The annotations of the durable and applied inputs that each release did not write.
 NOT_RECORDED = {
-    "v0.2.0": (ledger_keys.WITNESSED_VALUES, ledger_keys.JOB_ENVIRONMENT),
-    "v0.3.0": (ledger_keys.WITNESSED_VALUES,),
+    "v0.2.0": (ledger_keys.VERIFIED_VALUES, ledger_keys.JOB_ENVIRONMENT),
+    "v0.3.0": (ledger_keys.VERIFIED_VALUES,),
 }
 
 

@@ -16,7 +16,7 @@ from captf_controllers.api.finalizers import finalizer_of
 from captf_controllers.api.kinds import OWNER_KINDS
 from captf_controllers.jobs.views import view_job
 from captf_controllers.ledger.per_run import JOB_UID_FILE, SECRET_NAME_FILE
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
+from captf_controllers.runner.protocol.verification import REQUEST_FILE
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import JOB, LEASE, POD, SECRET, Object, labels_of, name_of, uid_of
 

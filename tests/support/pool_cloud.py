@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import json
 from collections.abc import Iterable
+from dataclasses import replace
 from hashlib import sha256
 from typing import Any, Literal
 
@@ -21,16 +22,13 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.capi.node_health import is_node_ready
-from captf_controllers.runner.plan.not_found_verification import Step, Stop
+from captf_controllers.runner.missing.judgement import Judgement, judge, report_after_apply, with_creations
+from captf_controllers.runner.missing.states import after_check, after_partial_apply, with_list
+from captf_controllers.runner.missing.verification import PodCredentials, Verification
 from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.summary import NO_CHANGES
-from captf_controllers.runner.plan.verification_request import (
-    REQUEST_FILE,
-    PodCredentials,
-    parse_verification,
-)
-from captf_controllers.runner.plan.verification_result import verification_result
 from captf_controllers.runner.protocol.result import ResourceError
+from captf_controllers.runner.protocol.verification import REQUEST_FILE, VerificationRequest
 from captf_runtime.objects import SECRET, Object, annotations_of, format_time, is_deleting, name_of
 
 #: "rejected" leaves no resource, "tainted" leaves one, and "plan" stops the run before any change and names no address.
@@ -79,8 +77,8 @@ class CloudPool(MemberPool):
         self.reused_ids: set[str] = set()
         self._in_state: set[str] = set()
         self._outputs: Object = {}
-        self._verification: Object | None = None
-        self._check_time = ""
+        self._verification = Verification()
+        self._judgement = Judgement()
         self._state: Object = {"version": 4, "resources": []}
         self._tainted: set[str] = set()
 
@@ -133,7 +131,8 @@ class CloudPool(MemberPool):
         """Make the runner's check for missing resources. Return None if it has ended the Job."""
         key = self._read_secret(credentials_of(job))["TOKEN"]
         request = json.loads(self._read_secret(names.per_run_secret(name_of(job)))[REQUEST_FILE])
-        check = parse_verification(request, PodCredentials({"TOKEN": key.encode()}, {"TOKEN": key}, (), {}))
+        credentials = PodCredentials({"TOKEN": key.encode()}, {"TOKEN": key}, (), {})
+        self._verification = check = Verification.of(VerificationRequest(**request), credentials)
         visible = (
             set() if key == WRONG_KEY else self._in_state & {*self.servers, *self._tainted} - self.hidden
         )
@@ -141,36 +140,30 @@ class CloudPool(MemberPool):
         outputs = pool_outputs(
             name for name in self.inputs()["captf_members"] if name in visible - self._tainted
         )
-        observation = RefreshResult.of(self._state, self._document(visible, outputs), check.history)
-        if operation != "apply":
-            observation = observation.with_outputs(NO_CHANGES)
-        self._verification = verification_result(check, observation) | {"providers": [PROVIDER]}
-        self._check_time = check.check_time
-        step = check.next_step(observation, is_check=operation != "apply")
-        if step == Step.REMOVE_RENAMED:
-            reused = set(map(address, self.reused_ids))
-            assert observation.renamed <= reused, "a Job removed a running instance from the state"
-        if operation == "apply" and (stop := check.stop_despite_approval(observation)):
-            self._finish(job, "blocked", steps=("init", "plan"), tail=stop.message)
-            return None
-        if not isinstance(step, Stop):
-            assert key != WRONG_KEY, "a Job acted in another account"
-            assert operation != "apply" or not self.hidden, "an apply lost a running instance"
+        observation = RefreshResult.of(self._state, self._document(visible, outputs)).with_outputs(NO_CHANGES)
+        judgement = judge(check, observation, operation)
+        if operation == "apply" and self.inputs()["captf_members"].keys() - visible - judgement.left_out:
+            judgement = with_creations(check, judgement, [PROVIDER])
+        self._judgement = judgement
+        if judgement.must_store:
+            assert judgement.spared <= set(map(address, self.reused_ids)), "a Job removed a running instance"
+            self._write_state(with_list(self._state, judgement.listed, without=judgement.spared))
+            self._in_state = {name for name in self._in_state if address(name) not in judgement.spared}
+        if (stop := judgement.stop) is None:
+            assert key != WRONG_KEY or not (operation == "apply" or visible), "a Job acted in another account"
+            assert operation != "apply" or self.hidden <= judgement.left_out, (
+                "an apply lost a running instance"
+            )
             return observation
         plan = {
-            "hash": "p2:" + sha256(name_of(job).encode()).hexdigest(),
-            **dict.fromkeys(("create", "missing"), len(step.addresses)),
-            **dict.fromkeys(("update", "replace", "delete"), 0),
-            "resources": [f"{one} (missing)" for one in step.addresses],
-            "changed_settings": ", ".join(check.changed),
+            "hash": "p2:" + sha256(repr(stop).encode()).hexdigest(),
+            **dict.fromkeys(("create", "missing"), len(stop.addresses)),
+            "untested": judgement.untested_creations,
+            "resources": [f"{one} (missing)" for one in stop.addresses],
+            "changed_settings": ", ".join(check.request.changed),
         }
-        self._finish(
-            job,
-            "blocked",
-            steps=("init", "plan"),
-            tail=step.message,
-            plan=plan if operation == "apply" else None,
-        )
+        offered = plan if stop.offers_plan else None
+        self._finish(job, "blocked", steps=("init", "plan"), tail=stop.message, plan=offered)
         return None
 
     def _read_secret(self, name: str) -> dict[str, str]:
@@ -178,12 +171,14 @@ class CloudPool(MemberPool):
         return {key: base64.b64decode(value).decode() for key, value in data.items()}
 
     def _finish(self, job: Object, outcome: Outcome = "succeeded", **result: Any) -> None:
-        self.harness.finish_job(job, outcome, verification=self._verification, **result)
+        report = replace(self._judgement.report, not_found=", ".join(self._judgement.missed))
+        self.harness.finish_job(job, outcome, verification=report, **result)
 
     def _apply(self, job: Object) -> None:
         wanted = self.inputs()["captf_members"]
         self.applies += 1
-        new = [name for name in wanted if name not in self.servers]
+        left_out = self._judgement.left_out
+        new = [name for name in wanted if name not in self.servers and name not in left_out]
         failed = [
             name for name in new if name in self.broken or wanted[name]["failure_domain"] in self.full_zones
         ]
@@ -198,7 +193,7 @@ class CloudPool(MemberPool):
         self.os |= {name: self.inputs().get("os") for name in new if name not in failed}
         self._rejoin(name for name in new if name not in failed)
         self._tainted = set(failed if self.failure == "tainted" else ())
-        self._in_state = {*self.servers, *self._tainted}
+        self._in_state = {*self.servers, *self._tainted, *left_out}
         if not failed:
             self._outputs = pool_outputs(wanted)
         errors = [ResourceError(address(name), NO_CAPACITY) for name in failed]
@@ -207,20 +202,20 @@ class CloudPool(MemberPool):
             errors.append(ResourceError("module.role.record.pool", "the name is taken"))
         outcome: Any = "failed" if errors else "succeeded"
         tail = errors[0].summary if errors else ""
+        report = report_after_apply(self._verification, self._judgement, [PROVIDER] if self._in_state else [])
+        self._judgement = replace(self._judgement, report=report)
         self._finish(job, outcome, tail=tail, errors=tuple(errors[:10]), state=self._outputs)
         if failed and self.loses_responses:
             now = format_time(self.harness.clock.now())
             self.harness.record_progress(job, since=now, ended=True, unanswered=failed)
-        self._write_state(self._document(self._in_state, self._outputs))
+        state = self._document(self._in_state, self._outputs)
+        self._write_state(after_partial_apply(state, self._judgement.listed, left_out) or state)
 
     def _refresh(self, job: Object, observation: RefreshResult) -> None:
         self._outputs = {name: output["value"] for name, output in observation.after["outputs"].items()}
         self._finish(job)
-        self._write_state(
-            observation.state_with_missing(self._check_time)
-            if observation.missing
-            else dict(observation.after)
-        )
+        missing = after_check(observation, self._judgement.listed, has_ready_node=False)
+        self._write_state((missing or self._state) if observation.not_found else dict(observation.after))
 
     def _document(self, members: Iterable[str], outputs: Object) -> Object:
         state = json.loads(state_secrets.document(outputs=outputs))

@@ -97,11 +97,6 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         title="the first apply is waiting for other objects to test the new credentials",
         ends="a refresh that the message names finds its resources, or after at most two minutes",
     ),
-    (reasons.WAITING_FOR_CLUSTER_OPERATION, causes.AWAITING_NODE): Advice(
-        *_NO_DESTROY,
-        title="the next Job is waiting for the Node's condition after a pause",
-        ends="Cluster API updates that condition, or after at most one minute",
-    ),
     (reasons.APPLY_FAILED, ""): Advice(do.REPLACE_PROVIDER, *_TRY_AGAIN),
     (reasons.APPLY_FAILED, causes.RENAMED): _RENAMED,
     (reasons.JOB_DEADLINE_EXCEEDED, ""): Advice(do.DELETE_LOAD_BALANCERS, *_TRY_AGAIN, *_GIVE_UP),

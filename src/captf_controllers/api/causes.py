@@ -15,8 +15,6 @@ NOT_CONFIRMED: Final = "NotConfirmed"
 # WaitingForClusterOperation
 #: Other objects are testing new credentials before a first apply.
 AWAITING_WITNESS: Final = "AwaitingWitness"
-#: Cluster API may not have updated the Node's condition since a pause.
-AWAITING_NODE: Final = "AwaitingNode"
 
 # DestructivePlanBlocked
 #: The plan deletes, replaces or forgets VMs that may be in use.

@@ -47,9 +47,17 @@ class PlanSummary(Wire, frozen=True):
             0,
         ),
     ] = None
+    untested: Annotated[
+        tuple[Annotated[str, text("A provider.", 1, 128)], ...] | None,
+        items(
+            "The providers whose resources the plan creates with credentials that no Job has tested. They may select "
+            "another cloud account or region. After an approval, they count as tested.",
+            32,
+        ),
+    ] = None
     changed_settings: Annotated[
         str | None,
-        text("The names of the settings that differ from those that last saw the resources.", 1, 256),
+        text("The names of the settings that differ from those that last found the resources.", 1, 256),
     ] = None
     output_changes: Annotated[int | None, integer("The number of outputs that change.", 0)] = None
     resources: Annotated[

@@ -1,4 +1,4 @@
-"""Marks the objects whose state is as old as the backup. See `verification.restored` for the effect. Pure."""
+"""Marks the objects whose state is as old as the backup. Their Jobs then compare every name. Pure."""
 
 from __future__ import annotations
 

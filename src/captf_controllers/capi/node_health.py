@@ -5,11 +5,21 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Final, NamedTuple
 
+from captf_controllers.api.annotations import PAUSED
 from captf_controllers.api.conditions import FALSE, TRUE
 from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.json_paths import mapping_at
 from captf_controllers.status.conditions import clamp
-from captf_runtime.objects import Object, has_finalizer, is_deleting, labels_of, name_of, parse_time
+from captf_runtime.objects import (
+    Object,
+    annotations_of,
+    creation_timestamp_of,
+    has_finalizer,
+    is_deleting,
+    labels_of,
+    name_of,
+    parse_time,
+)
 
 #: The Machine conditions that describe its Node, the more important one first.
 _NODE_CONDITIONS: Final = ("NodeReady", "NodeHealthy")
@@ -26,8 +36,6 @@ _AFTER_DRAIN: Final = ("WaitingForInfrastructureDeletion", "DeletingNode", "Dele
 _DELETE_REQUEST_FAILED: Final = "Failed to delete "
 _MACHINE_FINALIZER: Final = "machine.cluster.x-k8s.io"
 _MAX_QUOTED_BYTES: Final = 400
-#: The time that Cluster API gets to update a Machine after a pause.
-_UPDATE_TIMEOUT: Final = timedelta(minutes=1)
 #: A kubelet that reports a problem often recovers, for example once the network plugin has started.
 _NOT_READY_TIMEOUT: Final = timedelta(minutes=30)
 
@@ -107,19 +115,18 @@ def is_node_down(machine: Object) -> bool:
     return node is not None and node.condition.get("reason") != CONNECTION_DOWN
 
 
-def is_node_condition_stale(machine: Object, unpaused: datetime | None, now: datetime) -> bool:
-    """Return whether a Node that is not Ready may have returned during a pause, which Cluster API has yet to report."""
-    since = owner_condition(machine, "NodeReady").get("lastTransitionTime")
-    if not (unpaused and since and node_name(machine)) or is_node_ready(machine):
-        return False
-    return parse_time(since) < unpaused and now < unpaused + _UPDATE_TIMEOUT
+def node_alive_until(machine: Object, now: datetime) -> datetime:
+    """Return the last time at which a Machine's Node may have been alive, which is `now` for a Ready one.
 
-
-def is_node_unread(machine: Object, unpaused: datetime, now: datetime) -> bool:
-    """Return whether a restored Machine has a Node that Cluster API has not read yet, but may read at any moment."""
-    condition = owner_condition(machine, "NodeReady")
-    is_unread = not condition or condition.get("reason") in _NOT_INSPECTED
-    return is_unread and bool(node_name(machine)) and now < unpaused + _UPDATE_TIMEOUT
+    `NodeReady` has its time from the workload cluster's clock, and `NodeHealthy` from the management cluster's, so the
+    later one counts. Cluster API does not update a paused Machine. One without conditions may just have been moved.
+    """
+    if is_node_ready(machine) or PAUSED in annotations_of(machine):
+        return now
+    changes = filter(
+        None, (owner_condition(machine, one).get("lastTransitionTime") for one in _NODE_CONDITIONS)
+    )
+    return min(max(map(parse_time, changes), default=creation_timestamp_of(machine) or now), now)
 
 
 def is_machine_drained(machine: Object) -> bool:
@@ -152,7 +159,8 @@ def trim_machine(machine: Object) -> Object:
         conditions.append(owner_condition(machine, "Deleting"))
     elif node := unhealthy_node(machine):
         conditions.append(node.condition)
-    for type_ in ("NodeReady", _HEALTH_CHECK, "OwnerRemediated"):
+    of_node = ("NodeReady",) if is_node_ready(machine) else _NODE_CONDITIONS
+    for type_ in (*of_node, _HEALTH_CHECK, "OwnerRemediated"):
         if (found := owner_condition(machine, type_)) and found not in conditions:
             conditions.append(
                 {key: found.get(key) for key in ("type", "status", "reason", "lastTransitionTime")}

@@ -105,7 +105,7 @@ class OutputFacts:
         provider_id: A machine's `spec.providerID`, or "" if it is not set.
         failure_domain: The failure domain that the Machine requests, or "".
         applied: Whether the state has an inputs hash, which means that an apply completed and wrote all outputs.
-        resources: The number of resources in a machine's state that the last check found.
+        resources: The number of resources in a machine's state.
         provisioned_resources: That number when the machine was provisioned, or 0 before then.
         provisioned: Whether the machine has been provisioned.
         adopted_and_checked: Whether the machine has adopted its state, and a check has updated the outputs since.
@@ -451,7 +451,7 @@ def _map_machine(collector: _Collector, facts: OutputFacts) -> OutputsResult:
     provider_id = collector.read("provider_id", string(0, 512), null="")
     fewer = facts.provisioned_resources - facts.resources
     if facts.applied and fewer > 0 and (provider_id == "" or not facts.resources):
-        # A machine reports this only if its state lists no missing resource, for example after `captf state rm`.
+        # A missing resource stays in the state, so a user has removed these, for example with `captf state rm`.
         return _terminated(
             f"{fewer} of its {facts.provisioned_resources} resources are no longer in the state"
         )

@@ -9,7 +9,7 @@ from captf_controllers.identity.copies import copied_data
 from captf_controllers.identity.mirror import secret_bytes
 from captf_controllers.identity.pod_references import Reference, env_sources, volume_source
 from captf_controllers.ledger.access import JobEnvironment
-from captf_controllers.runner.plan.verification_request import PodCredentials
+from captf_controllers.runner.missing.verification import PodCredentials
 from captf_runtime.client import NotFound, Reader
 from captf_runtime.objects import SECRET
 

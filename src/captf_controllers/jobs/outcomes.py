@@ -13,8 +13,6 @@ from datetime import datetime
 from functools import partial
 from typing import Final
 
-import msgspec
-
 from captf_controllers.api import annotations as keys
 from captf_controllers.api import names, storage_keys
 from captf_controllers.job_sample import JobResult
@@ -22,11 +20,11 @@ from captf_controllers.jobs.attachments import read_saved_result
 from captf_controllers.jobs.drain_label import remove_drain_label
 from captf_controllers.jobs.operations import BACKGROUND
 from captf_controllers.jobs.result import is_from_wrong_runner, known_kind, parse_result
-from captf_controllers.jobs.verification_report import VerificationReport
 from captf_controllers.jobs.views import JobPhase, JobView, PodFacts, list_pods, newest_pod
 from captf_controllers.ledger.unfinished import Progress
 from captf_controllers.runner.origin import JOB_UID_FILE
 from captf_controllers.runner.protocol.result import Result
+from captf_controllers.runner.protocol.verification import VerificationReport
 from captf_controllers.state.lock import lock_unchanged, lock_version
 from captf_controllers.state.parsing import data_of
 from captf_controllers.state.restore import StateEdit, parse_edit
@@ -165,16 +163,13 @@ class FinishedJob:
     @property
     def is_routine_check(self) -> bool:
         """Whether this is a refresh or drift check that succeeded and reported no missing resource."""
-        missed = self.verification is not None and bool(
-            self.verification.missing or self.verification.not_found
-        )
+        missed = self.verification is not None and self.verification.not_found
         return self.op in BACKGROUND and self.succeeded and not missed
 
     @property
     def verification(self) -> VerificationReport | None:
         """The credentials that a newly finished Job ran with and what they could see, if the Job reported that."""
-        report = self.result.verification if self.result is not None else None
-        return msgspec.convert(report, VerificationReport) if report else None
+        return self.result.verification if self.result is not None else None
 
     @property
     def image_id(self) -> str:
@@ -211,7 +206,9 @@ def classify(
     kind = _error_kind(result)
     stopped = _was_stopped_from_outside(job, pod, result, earlier_interruptions)
     at_deadline = job.deadline_exceeded or job.overran
-    resources_missing = kind == "blocked" and read.verification is not None and read.verification.blocked
+    resources_missing = (
+        read.verification is not None and read.verification.stop is not None and kind in ("blocked", "step")
+    )
     # No approval can end this wait, so the apply is retried like one that has failed.
     offers_no_plan = resources_missing and result is not None and result.plan is None
     return replace(

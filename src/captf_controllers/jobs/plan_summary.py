@@ -18,6 +18,7 @@ def api_summary(plan: result.PlanSummary) -> PlanSummary:
         forget=plan.forget or None,
         invoke=plan.invoke or None,
         missing=plan.missing or None,
+        untested=tuple(plan.untested) or None,
         changed_settings=plan.changed_settings or None,
         output_changes=plan.output_changes or None,
         resources=tuple(plan.resources) or None,

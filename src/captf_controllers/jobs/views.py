@@ -57,7 +57,7 @@ class JobFingerprints(msgspec.Struct, frozen=True, omit_defaults=True):
     module: str = ""  # The image and the variables in the object's own spec.
     inputs: str = ""  # The inputs that were read from other objects.
     key: str = ""  # The versions of the credentials, and of the other Secrets and ConfigMaps of the pod.
-    accepted: str = ""  # The access that the cluster had accepted, if the Job can depend on it.
+    accepted: str = ""  # The credentials that the cluster had tested.
     corrected: bool = False  # The Job is a destroy that runs the image of a partly applied upgrade.
     lasting: str = ""  # For a pool with Machines, `inputs` without the bootstrap data.
 

@@ -9,9 +9,9 @@ from captf_controllers.api import names
 from captf_controllers.api.kinds import MUTABLE_KINDS
 from captf_controllers.api.owner import Owner
 from captf_controllers.ledger.marks import FailedCreations, Marks, StartedApply, StateVersion
-from captf_controllers.ledger.missing import MissingRecord
-from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs, WitnessedValues
+from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs, VerifiedValues
 from captf_controllers.ledger.unfinished import Progress, Unfinished, parse_progress
+from captf_controllers.migrations.missing_resources import records_move
 from captf_runtime.objects import Object
 
 
@@ -190,14 +190,9 @@ class Ledger:
         return next((inputs for inputs in (self.applied, self.durable) if inputs and inputs.has_files), None)
 
     @property
-    def witnessed(self) -> WitnessedValues | None:
-        """The values that last saw the resources, if a Job has reported them since the last apply."""
-        return self.durable.witnessed if self.durable is not None else None
-
-    @property
-    def missing(self) -> MissingRecord:
-        """The resources that the last Job of a machine or pool did not find."""
-        return MissingRecord.parse(self.marks.missing, self.owner.suffix)
+    def verified(self) -> VerifiedValues | None:
+        """What Jobs have reported about the resources, if any has."""
+        return self.durable.verified if self.durable is not None else None
 
     @property
     def is_restored(self) -> bool:
@@ -224,10 +219,15 @@ class Ledger:
         return self.durable.unpullable_images if self.durable is not None else ()
 
     @property
-    def moved_members(self) -> frozenset[str]:
-        """The names of a pool's members whose instance runs where no Job finds it."""
-        suffixes = self.durable.moved_members if self.durable is not None else ()
-        return frozenset(names.member_name(self.owner.name, suffix) for suffix in suffixes)
+    def recorded_as_moved(self) -> frozenset[str]:
+        """The machine itself, or the members of a pool, whose VM an earlier release has recorded as moved."""
+        durable, owner = self.durable, self.owner
+        losses = (self.marks.missing, durable.retained_losses if durable else None)
+        if any(records_move(one, owner.suffix) for one in losses):
+            return frozenset({owner.name})
+        return frozenset(
+            names.member_name(owner.name, suffix) for suffix in (durable.moved_members if durable else ())
+        )
 
     @property
     def uses_fallback_image(self) -> bool:

@@ -8,12 +8,14 @@ from contextlib import suppress
 import msgspec
 
 from captf_controllers.api import labels, names
+from captf_controllers.api.stored_json import try_decode
 from captf_controllers.ledger.encoding import decode_inputs, encode_annotations
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.storage import without_none
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.runner.origin import JOB_UID_FILE, SECRET_NAME_FILE
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
+from captf_controllers.runner.protocol.verification import REQUEST_FILE, VerificationRequest
+from captf_controllers.state.parsing import data_of
 from captf_runtime.client.deletes import delete_as_read
 from captf_runtime.client.errors import AlreadyExists, Conflict, NotFound
 from captf_runtime.client.verbs import Verbs
@@ -31,12 +33,11 @@ from captf_runtime.objects import (
 
 
 def create_per_run(
-    client: Verbs, job: Object, inputs: RunInputs, verification: msgspec.Struct | None = None
+    client: Verbs, job: Object, inputs: RunInputs, verification: VerificationRequest | None = None
 ) -> None:
     """Create the per-run Secret of a Job. For an apply, store `transitions.apply_started` first.
 
     If the Secret of an earlier Job with the same name still awaits garbage collection, it is deleted first.
-    `verification` is the `VerificationRequest` for the Job's runner.
     """
     name, namespace = names.per_run_secret(name_of(job)), namespace_of(job)
     origin = {JOB_UID_FILE: uid_of(job), SECRET_NAME_FILE: name}
@@ -100,3 +101,13 @@ def inputs_of_apply(client: Verbs, ledger: Ledger, job: str) -> RunInputs | None
             return inputs
     durable = ledger.started(job)
     return durable if durable is not None and durable.has_files else None
+
+
+def read_verification_request(client: Verbs, job: Object) -> tuple[RunInputs, VerificationRequest] | None:
+    """Return the inputs and the `VerificationRequest` of a Job, or None if its per-run Secret no longer has them."""
+    with suppress(NotFound):
+        secret = client.get(SECRET, names.per_run_secret(name_of(job)), namespace_of(job))
+        request = try_decode(data_of(secret, REQUEST_FILE), VerificationRequest)
+        if request is not None and data_of(secret, JOB_UID_FILE) == uid_of(job).encode():
+            return decode_inputs(secret), request
+    return None

@@ -23,7 +23,7 @@ from captf_controllers.ledger.encoding import (
 )
 from captf_controllers.ledger.marks import generated_spec_fields
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.ledger.stored_inputs import RunInputs, StoredInputs, WitnessedValues
+from captf_controllers.ledger.stored_inputs import RunInputs, StoredInputs, VerifiedValues
 from captf_runtime.client import Reader
 from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
@@ -70,10 +70,10 @@ def applied_settings(reader: Reader, owner: Owner) -> StoredInputs | None:
         return None
 
 
-def witnessed_values(reader: Reader, owner: Owner) -> WitnessedValues | None:
-    """Return the witnessed values of another object, or None if it has none."""
+def verified_values(reader: Reader, owner: Owner) -> VerifiedValues | None:
+    """Return the verified values of another object, or None if it has none."""
     try:
-        return decode_durable(reader.get(SECRET, _durable_name(owner), owner.namespace)).witnessed
+        return decode_durable(reader.get(SECRET, _durable_name(owner), owner.namespace)).verified
     except NotFound:
         return None
 

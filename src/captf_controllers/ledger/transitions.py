@@ -6,20 +6,23 @@ reconcile that crashed halfway can repeat it.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Any, Final
+
+from msgspec import structs
 
 from captf_controllers.api.names import member_suffix
 from captf_controllers.contract.rendering import MAX_INPUTS_BYTES, Files
 from captf_controllers.ledger.data_disks import members_that_keep_disks
 from captf_controllers.ledger.encoding import encode_earlier
 from captf_controllers.ledger.marks import FailedCreations, StartedApply, StateVersion
-from captf_controllers.ledger.missing import MissingRecord
 from captf_controllers.ledger.model import Ledger
-from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs
+from captf_controllers.ledger.stored_inputs import DurableInputs, RunInputs, StoredInputs, VerifiedValues
 from captf_controllers.ledger.unfinished import Progress
+from captf_controllers.migrations.missing_resources import AccountGroup, records_move
+from captf_controllers.runner.protocol.verification import VerificationReport, VerificationRequest
 from captf_controllers.state.parsing import State
 from captf_runtime.objects import format_time
 
@@ -131,7 +134,7 @@ def apply_succeeded(ledger: Ledger, job: str, *, followed: str = "") -> Ledger:
     """
     if followed and followed == ledger.unfinished.unconfirmed_job:
         ledger = _without_unconfirmed(ledger)
-    ledger = with_durable(annotated_as_applied(_without_older_witnessed(ledger, job)), applied_marker=True)
+    ledger = with_durable(annotated_as_applied(_without_older_settings(ledger)), applied_marker=True)
     durable, applied = ledger.durable, ledger.applied
     if durable is not None and applied is not None and applied.job == job:
         pinned = applied.image_digest if durable.image == applied.image else ""
@@ -156,17 +159,15 @@ def defaults_accepted(ledger: Ledger, defaults: str) -> Ledger:
 
 def resources_changed(ledger: Ledger, job: str) -> Ledger:
     """Record that an unsuccessful apply Job may have changed resources, so that a destroy uses its inputs."""
-    ledger = _without_older_witnessed(ledger, job)
+    ledger = _without_older_settings(ledger)
     return with_durable(ledger, may_have_applied=True, earlier=None) if ledger.started(job) else ledger
 
 
-def _without_older_witnessed(ledger: Ledger, job: str) -> Ledger:
-    """Remove the witnessed values unless they are those of the apply Job that has just changed the resources."""
-    return (
-        ledger
-        if ledger.witnessed and ledger.witnessed.apply_job == job
-        else with_durable(ledger, witnessed=None)
-    )
+def _without_older_settings(ledger: Ledger) -> Ledger:
+    """Make the settings of the apply that has just changed the resources those that last found them."""
+    if ledger.verified is None:
+        return ledger
+    return with_durable(ledger, verified=structs.replace(ledger.verified, salt="", settings={}))
 
 
 def creations_failed(ledger: Ledger, addresses: Sequence[str]) -> Ledger:
@@ -175,41 +176,49 @@ def creations_failed(ledger: Ledger, addresses: Sequence[str]) -> Ledger:
     return with_marks(ledger, failed_creations=str(FailedCreations(ledger.owner.suffix, known)))
 
 
-def missing_changed(ledger: Ledger, missing: MissingRecord) -> Ledger:
-    """Record a machine's missing resources on the object, so that they survive a move and a restore."""
-    return with_marks(ledger, missing=missing.encode())
+def providers_reported(
+    ledger: Ledger, providers: tuple[str, ...] | None, cluster_group: AccountGroup
+) -> Ledger:
+    """Record the providers of which the state has a resource to find. None means that they are no longer known."""
+    if providers is None and ledger.verified is None:
+        return ledger
+    verified = ledger.verified or VerifiedValues(group=cluster_group)
+    return with_durable(ledger, verified=structs.replace(verified, providers=providers))
 
 
-def members_moved(ledger: Ledger, members: Iterable[str]) -> Ledger:
-    """Record which members of a pool have a moved VM. The durable inputs survive a move, a restore and a Retain."""
-    return with_durable(ledger, moved_members=tuple(sorted(map(member_suffix, members))))
+def resources_found(
+    ledger: Ledger, request: VerificationRequest, report: VerificationReport, cluster_group: AccountGroup
+) -> Ledger:
+    """Record the settings with which a check or a destroy has found the resources.
+
+    If its credentials are tested, the object is also in the account of its cluster.
+    """
+    verified = ledger.verified or VerifiedValues(group=cluster_group)
+    if request.changed and request.settings:
+        verified = structs.replace(verified, salt=request.salt, settings=dict(request.settings))
+    if set(report.matched).issuperset(report.providers):
+        verified = structs.replace(verified, group=cluster_group)
+    return with_durable(ledger, verified=verified)
 
 
 def machine_retained(ledger: Ledger) -> Ledger:
-    """Copy the record of a moved VM to the durable inputs, which Retain keeps.
-
-    Cluster API deletes the Node with the Machine, so the machine that adopts the state cannot observe the move again.
-    """
-    record = ledger.missing.encode() if ledger.missing.has_moved else None
-    return with_durable(ledger, retained_losses=record or "")
+    """Copy an earlier release's record of a moved VM to the durable inputs, which Retain keeps."""
+    has_record = records_move(ledger.marks.missing, ledger.owner.suffix)
+    return with_durable(ledger, retained_losses=ledger.marks.missing) if has_record else ledger
 
 
-def retained_losses_adopted(ledger: Ledger) -> Ledger:
-    """Give a machine that is about to adopt a state the record of `machine_retained`."""
-    if ledger.durable is None or ledger.missing.has_moved:
+def moved_vms_found(ledger: Ledger, *, but: Collection[str]) -> Ledger:
+    """Remove an earlier release's records of missing resources, except for the moved VMs of some machines."""
+    remaining = ledger.recorded_as_moved.intersection(but)
+    if ledger.owner.name in remaining:
         return ledger
-    retained = MissingRecord.parse(ledger.durable.retained_losses, ledger.owner.suffix)
-    return missing_changed(ledger, retained) if retained.has_moved else ledger
+    members = tuple(sorted(map(member_suffix, remaining)))
+    return with_marks(with_durable(ledger, moved_members=members, retained_losses=""), missing=None)
 
 
-def restored_state_compared(ledger: Ledger, now: datetime) -> Ledger:
-    """Record that a Job has read the resources of a state from a backup.
-
-    A miss from before the backup no longer counts as the first of two, because the resource may have been found since.
-    """
-    if not ledger.is_restored:
-        return ledger
-    return with_marks(ledger, restored=None, missing=ledger.missing.with_first_miss_at(now).encode())
+def restored_state_compared(ledger: Ledger) -> Ledger:
+    """Record that a Job has compared the names in a state from a backup with those on the platform."""
+    return with_marks(ledger, restored=None)
 
 
 def state_unsaved(ledger: Ledger, job: str, cause: str) -> Ledger:

@@ -33,7 +33,6 @@ from captf_controllers.observe.holds import StateHold
 from captf_controllers.observe.previous import FailedJob, read_previous
 from captf_controllers.observe.side_effects import SideEffect
 from captf_controllers.state.lock import Lock, LockKind
-from captf_controllers.state.missing import missing_in
 from captf_controllers.state.parsing import State
 from captf_controllers.state.restore import RestoreEvaluation, StateEdit, parse_edit
 from captf_controllers.status.conditions import without_earlier_deletion
@@ -274,23 +273,6 @@ class Evidence:
         """The creation time of the newest successful check that still has a Job. It has read the resources later."""
         checks = filter(None, map(self.jobs.newest_success, BACKGROUND))
         return max((one.job.created for one in checks), default=None)
-
-    @property
-    def check_time_in_state(self) -> datetime | None:
-        """The start of a late second check, as the state records it. One from before a move or restore is ignored."""
-        checked = missing_in(self.state).checked
-        return checked if checked is not None and checked >= self.created else None
-
-    @property
-    def newest_check_time(self) -> datetime | None:
-        """The start of the newest successful check, if its Job or the state shows it."""
-        return max(filter(None, (self.last_check_started, self.check_time_in_state)), default=None)
-
-    @property
-    def second_check_time(self) -> datetime | None:
-        """When a second check is due, if only one has missed resources. Until it agrees, they may still exist."""
-        has_checked = self.status.last_refresh is not None or self.check_time_in_state is not None
-        return self.ledger.missing.second_check_time(has_checked=has_checked)
 
     def became_ready_after_check(self, machine: Object) -> bool:
         """Return whether a Machine's Node became Ready after the last successful check, and is still Ready."""

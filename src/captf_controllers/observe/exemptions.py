@@ -13,16 +13,15 @@ from typing import Final
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.capi.node_health import has_failed_check, is_node_ready, node_name
+from captf_controllers.migrations.missing_resources import has_moved
 from captf_runtime.objects import Object, annotations_of, is_deleting, labels_of
 
 #: The Machine has data disks, and its Node has joined.
 HAS_DATA: Final = "captf.io/data-disks"
 #: The instance has had a Node, but a move or an adoption has left no `nodeRef`. That is no failed first boot.
 LOST_NODE_REF: Final = "captf.io/lost-node-ref"
-#: The Node of a pool's member has outlived the loss of its instance. See `pool.moved_members`.
+#: An earlier release has recorded that the VM of a pool's member has moved. See `migrations.missing_resources`.
 HAS_MOVED: Final = "captf.io/moved"
-#: The value of `captf.io/instance-missed` in that case.
-MOVED: Final = "moved"
 #: An exempt Machine needs a person once its Node has been down for this long. A reboot usually takes less.
 EXEMPT_OUTAGE: Final = timedelta(minutes=5)
 
@@ -37,18 +36,10 @@ def is_exempt_for_data(machine: Object) -> bool:
     return annotations_of(machine).get(keys.SKIP_REMEDIATION) == HAS_DATA
 
 
-def has_moved(machine: Object) -> bool:
-    """Return whether the instance of a pool's member runs where no Job finds it."""
-    return annotations_of(machine).get(keys.INSTANCE_MISSED) == MOVED
-
-
 def is_protected(machine: Object, *, has_disks: bool) -> bool:
-    """Return whether CAPTF must not have the Machine replaced. This does not wait for its own annotation.
-
-    A deletion ends the protection, except for a moved instance, which the destroy would leave running.
-    """
+    """Return whether CAPTF must not have the Machine replaced. This does not wait for its own annotation."""
     if is_deleting(machine):
-        return has_moved(machine)
+        return False
     return is_exempt(machine) or _keeps_data(machine, has_disks) or _keeps_moved_instance(machine)
 
 

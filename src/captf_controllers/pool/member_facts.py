@@ -12,7 +12,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
 from functools import cached_property
 from typing import Any
 
@@ -28,6 +27,7 @@ from captf_controllers.jobs.history import History
 from captf_controllers.json_paths import at, integer_at, optional_text_at, strings_at
 from captf_controllers.ledger.data_disks import MembersWithDisks
 from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.missing.release import Verdict
 from captf_controllers.pool import module_hashes
 from captf_controllers.status.gate import Gate
 from captf_controllers.text import join_first
@@ -61,10 +61,10 @@ class PoolFacts:
         instances: the instances in the module's outputs by member name, or None if the outputs are unusable.
         addresses: the addresses of the resources in the state. They are read only after an incomplete apply, and
             while a member is terminating.
-        missing: the addresses of the resources that the last check did not find.
-        observed_since: the end of the last pause or outage of the manager.
+        missing: the addresses of the missing resources.
+        unreleased: the members that may be in use and whose missing resources are not released, with the verdict.
+        lost: the members whose VM is lost. See `missing.release.is_lost`.
         published_ids: the pool's `spec.providerIDList`, or None if it is not set.
-        unconfirmed_ids: the pool's published provider IDs while a second check has yet to miss these resources too.
         uses_fallback_image: see `Ledger.uses_fallback_image`.
         with_disks: the members that may have data disks.
     """
@@ -81,9 +81,9 @@ class PoolFacts:
     failed_apply: FailedApply | None
     addresses: Sequence[str] | None
     missing: Collection[str] = ()
-    observed_since: datetime | None = None
+    unreleased: Mapping[str, Verdict] = field(default_factory=dict)
+    lost: Collection[str] = ()
     published_ids: Collection[str] | None = None
-    unconfirmed_ids: Collection[str] = ()
     uses_fallback_image: bool = False
     rollout_strategy: RolloutStrategy | None = None
     with_disks: MembersWithDisks = field(default_factory=MembersWithDisks)
@@ -295,9 +295,9 @@ def is_kept(pool: PoolFacts, member: Object) -> bool:
 
 
 def is_omitted(pool: PoolFacts, member: Object) -> bool:
-    """Return whether the next apply must omit the member."""
+    """Return whether the next apply must omit the member. Even a drained one stays until its resources are released."""
     if is_drained(member):
-        return not is_kept(pool, member)
+        return not is_kept(pool, member) and name_of(member) not in pool.unreleased
     is_waiting = is_deferred(member) or unanswered_job_of(member) is not None
     return is_waiting and not has_instance(pool, name_of(member))
 

@@ -14,7 +14,7 @@ from captf_controllers.api.workspace import Initialization
 from captf_controllers.capi.node_health import node_name, waiting_for_drain
 from captf_controllers.contract.outputs import Health, health_observation
 from captf_controllers.jobs.fallback import FALLBACK_NOTE
-from captf_controllers.observe.exemptions import has_moved
+from captf_controllers.missing.release import Verdict
 from captf_controllers.pool.member_facts import PoolFacts, has_instance, is_omitted
 from captf_controllers.pool.member_view import MemberView
 from captf_controllers.pool.scaling_and_rollout import Member
@@ -58,6 +58,7 @@ def facts_of(view: MemberView) -> Member:
     """Return the facts from which `scaling_and_rollout.decide` chooses."""
     machine, failure, available_at = view.machine or {}, view.failure, view.available_at
     deleted = deletion_timestamp_of(machine)
+    verdict = view.pool.unreleased.get(view.name)
     return Member(
         name=view.name,
         stage=view.stage,
@@ -73,7 +74,8 @@ def facts_of(view: MemberView) -> Member:
         unhealthy=view.is_unhealthy,
         needs_person=view.needs_person_at is not None and view.needs_person_at <= view.now,
         protected=view.may_have_data and (available_at is None or view.is_in_doubt),
-        has_moved=has_moved(machine),
+        is_lost=view.is_lost,
+        awaits_release=verdict is not None and verdict.needs_person,
         may_have_untracked_vm=view.unanswered_job is not None,
         marked=keys.DELETE_MACHINE in annotations_of(machine),
         outdated=view.outdated,
@@ -131,8 +133,6 @@ def _waiting_for(view: MemberView) -> str:
         return f"The instance of member {name} could not be created and will be retried. {error}"
     if not view.has_live_machine:
         return f"Waiting for Cluster API to create Machine {name}, which needs a reachable workload cluster"
-    if has_moved(view.machine or {}):
-        return _describe_move(view)
     if view.needs_person_at is not None:
         return (
             f"The Node of Machine {name} is down, and the Machine is not replaced automatically. Restart its VM, or "
@@ -164,39 +164,33 @@ def describe_unanswered(member: Object, job: str) -> str:
     )
 
 
-def _describe_move(view: MemberView) -> str:
-    return (
-        f"The VM of member {view.name} has probably moved to another host, because its Node stayed Ready after a check "
-        "missed the VM. The member is not replaced automatically. Move the VM back. To remove the member instead, "
-        f"delete Machine {view.name}, which drains its Node. This message then has the next steps"
-    )
-
-
-def _describe_moved_after_drain(view: MemberView) -> str:
+def _describe_unreleased(view: MemberView, verdict: Verdict) -> str:
+    resource = f"a missing resource that {verdict.row.description}"
+    waits = f"Member {view.name} is drained, but its destroy waits for {resource}"
+    if not verdict.needs_person:
+        return waits
     target = "terraformmachinepoolmachine", namespace_of(view.obj), view.name
     value = f"{uid_of(view.obj)}{keys.ALLOW_MISSING}"
     confirm = kubectl("annotate", *target, f"--overwrite {keys.DESTROY_INFRASTRUCTURE}={value}")
     return (
-        f"Member {view.name} is drained, but its VM has probably moved to another host, so its destroy waits. Move the "
-        f"VM back, or delete it on that host and then run {confirm} to erase the member's disks"
+        f"{waits}. If its VM has moved to another host, move it back or delete it there. Once it is deleted, run "
+        f"{confirm} to erase the member's disks"
     )
 
 
 def _describe_doubt(view: MemberView) -> str:
-    if has_moved(view.machine or {}):
-        return _describe_move(view)
     if view.pool.has_only_fallback_outputs(view.name):
         return f"The pool's module reports no running instance of member {view.name}. {FALLBACK_NOTE}"
     missed = f"The last check did not find the instance of member {view.name}"
     if view.available_at is None:
-        return f"{missed}. It counts as terminated if a second check agrees, and its Node is not Ready"
-    return f"{missed}, but its Node is Ready. Applies stop until the instance is found or the Node is no longer Ready"
+        return f"{missed}. The member is replaced if a check three minutes later agrees, and its Node is down"
+    return f"{missed}, but its Node is Ready. Applies leave the member out until the instance is found"
 
 
 def _waiting_for_destroy(view: MemberView) -> str:
     name = view.name
-    if has_moved(view.machine or {}):
-        return _describe_moved_after_drain(view)
+    if verdict := view.pool.unreleased.get(name):
+        return _describe_unreleased(view, verdict)
     if failure := view.failure:
         error = clamp(failure.message, _MAX_QUOTED_BYTES)
         return f"The instance of member {name} could not be destroyed and will be retried. {error}"

@@ -86,10 +86,12 @@ def reconcile_members(scope: Scope) -> Children:
     A failed request is reported and does not end the reconcile, so that the pool still renews its bootstrap data.
     """
     result = Children()
-    if scope.deleting or not (pool := _pool_facts(scope.client, scope, scope.outputs.mapped)).has_members:
+    if (
+        scope.deleting
+        or not (pool := _pool_facts(scope.client, scope.env, scope, scope.outputs.mapped)).has_members
+    ):
         return result
     scope.update_status(infrastructure_machine_kind=TERRAFORM_MACHINE_POOL_MACHINE.kind)
-    pool = replace(pool, observed_since=scope.observed_since)
     cluster = scope.owners.cluster
     # A foreground deletion deletes the Machines before this object, whose deletion policy may be Retain.
     if not pool.machine_pool or cluster is None or is_deleting(pool.machine_pool) or is_deleting(cluster):
@@ -122,7 +124,7 @@ def add_members_input(
     Args:
         listed: the members by name, which may be from the cache, or None if they must be read.
     """
-    pool = _pool_facts(client, evidence, outputs)
+    pool = _pool_facts(client, env, evidence, outputs)
     if not evidence.deleting:
         request = replace(request, owner_gate=request.owner_gate or member_facts.converted_pool(pool))
     if not pool.has_members:
@@ -187,7 +189,7 @@ def drain_before_destroy(scope: Scope) -> Blocker | None:
     There is no wait without a Cluster, because Cluster API then no longer reconciles the Machines. There is none in a
     terminating namespace either, where no destroy can start.
     """
-    pool = _pool_facts(scope.client, scope, scope.outputs.mapped)
+    pool = _pool_facts(scope.client, scope.env, scope, scope.outputs.mapped)
     client = _client(scope.client, scope.env, scope)
     if not pool.has_members or scope.owners.cluster is None or scope.namespace_terminating:
         return None
@@ -226,12 +228,15 @@ def _is_drain_requested(machine: Object, pool: PoolFacts) -> bool:
     return is_deleting(machine) and not (pool.machine_pool and deletion_timeouts(machine, pool.machine_spec))
 
 
-def _pool_facts(client: Verbs, evidence: Evidence, outputs: OutputsResult | None) -> PoolFacts:
+def _pool_facts(
+    client: Verbs, env: Environment, evidence: Evidence, outputs: OutputsResult | None
+) -> PoolFacts:
     spec = narrow(evidence.spec, TerraformMachinePoolSpec)
     has_members = bool(spec.machine_pool_machines)
     incomplete = has_members and (evidence.apply_stays_due or evidence.outputs_may_be_outdated)
     addresses = _existing_addresses(client, evidence) if incomplete else None
     domains = at(evidence.owners.terraform_cluster or {}, "status", "failureDomains") or ()
+    missing = env.situation_of(evidence)
     return PoolFacts(
         name=evidence.name,
         has_members=has_members,
@@ -246,9 +251,14 @@ def _pool_facts(client: Verbs, evidence: Evidence, outputs: OutputsResult | None
             evidence.jobs, evidence.ledger.durable, evidence.status.last_run
         ),
         addresses=addresses,
-        missing=missing_in(evidence.state).addresses,
+        missing=missing.listed.addresses,
+        unreleased={
+            name: verdict
+            for name, verdict in missing.unreleased_members.items()
+            if at(missing.machines.get(name), "spec", "providerID")
+        },
+        lost={entry.machine for entry in missing.lost if entry.is_vm},
         published_ids=spec.provider_id_list,
-        unconfirmed_ids=frozenset(spec.provider_id_list or ()) if evidence.second_check_time else (),
         uses_fallback_image=evidence.ledger.uses_fallback_image,
         rollout_strategy=spec.rollout_strategy,
         with_disks=MembersWithDisks.of(evidence.ledger) if has_members else MembersWithDisks(),
@@ -340,7 +350,7 @@ def _reconcile_listing(
 def _drained_member_awaits_apply(pool: PoolFacts, members: Members) -> bool:
     """Return whether a drained member's finalizer waits for another apply, even if the latest one changed nothing."""
     return any(
-        member_facts.is_drained(view.obj) and not member_facts.is_kept(pool, view.obj)
+        member_facts.is_drained(view.obj) and member_facts.is_omitted(pool, view.obj)
         for name, view in members.views.items()
         if name in pool.attempted_members
     )
@@ -439,7 +449,7 @@ def _next_deadline(views: Collection[MemberView]) -> float:
         (
             (time - one.now).total_seconds()
             for one in views
-            for time in (one.retry_at, one.available_at, one.needs_person_at, one.outlived_at)
+            for time in (one.retry_at, one.available_at, one.needs_person_at)
             if time is not None and time > one.now
         ),
         default=0.0,

@@ -71,16 +71,9 @@ class Scope(Results):
     #: A client that respects the deadline of the reconcile and writes only while this manager is the leader.
     client: RevalidatingClient
     adapter: Adapter
-    #: The time of this manager's first reconcile of the kind.
-    reconciling_since: datetime
     seen_unpaused: SeenUnpaused
     #: The events to emit after the status patch has succeeded.
     events: list[EventSpec] = field(default_factory=list)
-
-    @property
-    def observed_since(self) -> datetime:
-        """The end of the last pause or outage. Right after it, a Machine still has its earlier conditions."""
-        return max(self.reconciling_since, self.previous.pause_changed_at or self.reconciling_since)
 
     @property
     def emitter(self) -> Events:

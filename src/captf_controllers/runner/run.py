@@ -5,7 +5,7 @@ Guarantees:
 - A result document is always written, also after a signal or an internal error.
 - The steps of an operation run in order, and the first failure ends the run.
 - After a signal no further step starts, except the upload of a state that exists only in the pod.
-- A Job writes nothing if it misses resources that may still exist. See `plan.not_found_verification`.
+- A Job writes nothing if it misses resources that may still exist. See `missing`.
 - All command output is redacted before it is logged. The JSON plan is neither logged nor written to disk.
 - The diff of a plan that needs approval, and the end of a failed run's log, are saved in Secrets.
 """
@@ -20,13 +20,12 @@ from pathlib import Path
 from captf_controllers.runner import origin
 from captf_controllers.runner.errors import PrepareError
 from captf_controllers.runner.log import Log
-from captf_controllers.runner.operations.apply import apply, reject_unaccepted_access, submit_for_approval
+from captf_controllers.runner.operations.apply import apply, submit_for_approval
 from captf_controllers.runner.operations.checks import check_drift, refresh
 from captf_controllers.runner.operations.commands import LIST_BYTES, Run
 from captf_controllers.runner.operations.destroy import destroy, drop_rejected_variables
 from captf_controllers.runner.operations.restore import restore
 from captf_controllers.runner.operations.shared_provider import check_with_shared_provider
-from captf_controllers.runner.plan.verification_result import verification_result
 from captf_controllers.runner.protocol.request import Request
 from captf_controllers.runner.protocol.result import Result, Step
 from captf_controllers.runner.redaction import MountedSecrets, Redactor, add_environment, add_inputs
@@ -81,7 +80,7 @@ def execute(settings: Request, environ: Mapping[str, str], interruption: Interru
         result.runtime_version = runtime.printed_version
     # The result is written before the last log line, because the grace period may be short.
     result.error = failure.reported(redactor.redact) if failure else None
-    written = write_result(result, settings, environ, log, redactor.redact)
+    written = write_result(result, settings, environ, log)
     save_debug_log(settings, Path(settings.workdir, DEBUG_LOG_FILE), redactor.redact, environ, log)
     fields = {"op": settings.op, "seconds": round_seconds(time.monotonic() - started)}
     if result.runtime_version:
@@ -109,7 +108,7 @@ def _operate(run: Run) -> None:
     _reject_restored_job(run)
     _announce(run)
     _use_credential_keys(run)
-    run.result.verification = verification_result(run.verification)
+    run.result.verification = run.verification.first_report
     try:
         run.backend.configure()
         if check_with_shared_provider(run, refresh if run.settings.op == "refresh" else check_drift):
@@ -146,7 +145,6 @@ def _initialise(run: Run) -> None:
 def _run_operation(run: Run) -> None:
     match run.settings.op:
         case "apply":
-            reject_unaccepted_access(run)
             apply(run)
             run.backend.verify_lineage()
         case "destroy":
@@ -157,7 +155,7 @@ def _run_operation(run: Run) -> None:
         case "drift":
             check_drift(run)
         case "plan":
-            submit_for_approval(run, run.plan())
+            submit_for_approval(run)
         case "restore":
             restore(run)
 

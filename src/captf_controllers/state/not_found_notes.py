@@ -21,10 +21,8 @@ import msgspec
 from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import kind_short
 from captf_controllers.api.owner import Owner
-from captf_controllers.runner.plan.missing import resource_id
 from captf_controllers.state.descriptions import Resources, managed_resources
 from captf_controllers.state.leftovers import keeps_only_a_disk
-from captf_controllers.state.missing import Missing
 from captf_controllers.state.parsing import StateUnreadable, data_of
 from captf_controllers.state.reader import fetch_state
 from captf_controllers.text import elide_middle
@@ -45,6 +43,7 @@ from captf_runtime.objects import (
 KEPT_FOR: Final = timedelta(days=30)
 
 _DATA_KEY: Final = "note.json"
+_DEPOSED: Final = " (deposed"
 #: With these limits, a note fits into a Secret even if JSON escapes every character. A longer list takes several notes.
 _MAX_RESOURCES: Final = 250
 _MAX_ADDRESS_BYTES: Final = 1024
@@ -76,20 +75,15 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
     reason: NoteReason = "NotFound"
 
 
-def resources_to_note(client: Verbs, owner: Owner, missing: Missing, missed: Collection[str]) -> Resources:
-    """Return the resources of the stored state that a Job may drop.
-
-    Args:
-        missed: the `resource_id` of each resource that an earlier Job has not found.
+def resources_to_note(client: Verbs, owner: Owner, addresses: Collection[str]) -> Resources:
+    """Return the resources of the stored state at some addresses, including the deposed objects.
 
     Raises:
         StateUnreadable: the state has become unreadable.
     """
+    wanted = {address.partition(_DEPOSED)[0] for address in addresses}
     resources = stored_resources(client, owner)
-    if missing.to_note - missing.removed - resources.keys():
-        # A plan has another address for a deposed object, or after a `moved` block. It may mean any resource.
-        return resources
-    return {address: one for address, one in resources.items() if resource_id(address) in missed}
+    return {address: one for address, one in resources.items() if address.partition(_DEPOSED)[0] in wanted}
 
 
 def write_notes(

@@ -108,7 +108,7 @@ def says(obj: Object) -> dict[str, tuple[str, str]]:
 
 @pytest.mark.parametrize(
     ("key", "type_"),
-    [(ledger_keys.WITNESSED_VALUES, WitnessedValues), (ledger_keys.ACCEPTED_ACCESS, list[Access])],
+    [(ledger_keys.VERIFIED_VALUES, WitnessedValues), (ledger_keys.ACCEPTED_ACCESS, list[Access])],
 )
 def test_stored_results_of_verification_are_read_whole(key: str, type_: type) -> None:
     objects = (

@@ -16,7 +16,9 @@ from captf_controllers.text import join_limited
 def review_plan(run: Run, plan: Plan) -> Review:
     """Judge a plan by the Job's rule. A plan that only creates resources costs no read of the module."""
     keep = run.verification.keep
-    if keep is Keep.NOTHING or not any(change.exists and change.effective for change in plan.resources):
+    left_out = run.judgement.left_out
+    has_changes = any(change.exists and change.effective for change in plan.resources)
+    if not left_out and (keep is Keep.NOTHING or not has_changes):
         return Review(plan, (), ())
     variables = json_object((run.root / VARIABLES_FILE).read_bytes())
     texts = list(configuration_texts(run.settings.module, run.runtime.workspace))
@@ -27,7 +29,7 @@ def review_plan(run: Run, plan: Plan) -> Review:
         destroyers=set(provisioned_blocks(texts, at_destroy=True)),
         triggers=read_triggers(texts),
     )
-    return guard.review(plan)
+    return guard.review_without(plan, left_out) if left_out else guard.review(plan)
 
 
 def describe_omitted(run: Run, review: Review) -> str:

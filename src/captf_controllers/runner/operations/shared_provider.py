@@ -43,7 +43,6 @@ from captf_controllers.runner.operations.checks import is_command_error
 from captf_controllers.runner.operations.commands import Run
 from captf_controllers.runner.plan.provider_table import WITHOUT_PROGRAMS
 from captf_controllers.runner.plan.refresh_result import State
-from captf_controllers.runner.plan.verification_result import verification_result
 from captf_controllers.runner.report.document import Failure
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.terraform.layout import is_plain_runtime
@@ -106,14 +105,14 @@ def check_with_shared_provider(run: Run, check: Callable[[Run], bool]) -> bool:
             first.close()
     run.log.info("starting the check again without a shared provider process", reason=reason)
     run.result.steps.clear()
-    run.result.verification = verification_result(run.verification)
+    run.result.verification = run.verification.first_report
     return False
 
 
 def _choose(run: Run) -> _Provider | None:
     """Return the large provider if it has one configuration in the state, or None if this Job must not share."""
     settings, verification = run.settings, run.verification
-    if settings.op not in ("refresh", "drift") or not verification.wanted or verification.changed:
+    if settings.op not in ("refresh", "drift") or not verification.wanted or verification.request.changed:
         return None
     if "TF_LOG" in run.runtime.workspace.environment:  # Terraform logs only the providers that it starts.
         return None

@@ -16,7 +16,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 
-from captf_controllers.json_paths import at, text_at
+from captf_controllers.json_paths import at, list_at, text_at
 from captf_controllers.runner.plan.ended_vms import Keep, ended_vms
 from captf_controllers.runner.plan.members import (
     Member,
@@ -41,12 +41,18 @@ class Review:
         omitted: the changes that the apply leaves out.
         ended: the changes that need an approval, because they end a resource that may be in use.
         triggers: the unchanged instances that a plan without the omitted changes must contain. See `plan.triggers`.
+        left_out: the addresses of the members that the apply does not even read, because they miss a resource.
     """
 
     plan: Plan
     omitted: Sequence[Change]
     ended: Sequence[Change]
     triggers: Sequence[str] = ()
+    left_out: Collection[str] = ()
+
+    @property
+    def needs_second_plan(self) -> bool:
+        return bool(self.omitted or self.left_out)
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +71,21 @@ class ApplyGuard:
     bootstrap_data: str = field(default="", repr=False)
     destroyers: Collection[str] = ()
     triggers: Triggers = field(default_factory=dict)
+
+    def review_without(self, plan: Plan, members: Collection[str]) -> Review:
+        """Review a plan in which some members, whose names are in their addresses, have no changes."""
+        pattern = member_pattern(members)
+        drifted = (text_at(one, "address") for one in list_at(plan.document, "resource_drift"))
+        addresses = {*drifted, *(change.name for change in plan.resources)}
+        left_out = {one for one in addresses if any(name in members for name in pattern.findall(one))}
+        resources = (
+            replace(one, actions=("no-op",)) if one.name in left_out else one for one in plan.resources
+        )
+        review = self.review(replace(plan, resources=tuple(resources)))
+        triggers = TriggerGraph(plan, self.triggers).unchanged_triggers(
+            left_out | {one.name for one in review.omitted}
+        )
+        return replace(review, triggers=triggers, left_out=left_out)
 
     def review(self, plan: Plan) -> Review:
         ended = ended_vms(plan, self.keep, self.members, self.destroyers)

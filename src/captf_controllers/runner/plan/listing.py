@@ -21,7 +21,7 @@ _LINE_CHARACTERS = 24
 def listing_of(review: Review, key: bytes) -> set[str]:
     """Return a keyed digest of the address, the action and the ID of each listed resource."""
     entries = [[*one.key, list(one.actions), at(one.details, "before", "id")] for one in review.ended]
-    entries += [[address, "missing"] for address in review.plan.missing]
+    entries += [[one.name, *one.actions] for one in review.plan.doubts]
     return {
         hmac.digest(key, encoded(canonical(entry)), "sha256").hex()[:_LINE_CHARACTERS] for entry in entries
     }

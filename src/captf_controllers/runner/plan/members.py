@@ -100,15 +100,24 @@ def _key_sets(block: list[tuple[str, Change]]) -> set[frozenset[str]]:
 
 def member_pattern(names: Collection[str]) -> re.Pattern[str]:
     """Return a pattern that matches the name of each member of the pool, also of a removed one."""
-    prefix = next(iter(names), "").rpartition("-")[0]
+    return prefix_pattern(next(iter(names), "").rpartition("-")[0])
+
+
+def prefix_pattern(prefix: str) -> re.Pattern[str]:
+    """Return `member_pattern` for the part of a member's name that precedes its last hyphen."""
     return re.compile(re.escape(prefix) + _SUFFIX)
 
 
 def names_in(change: Change, side: str, pattern: re.Pattern[str]) -> set[str]:
-    """Return the members that a resource's address names or, with `count`, its values `before` or `after` a change."""
-    if (found := pattern.findall(change.name)) or not INDEX.search(change.name):
+    """Return the members that a resource names `before` or `after` a change."""
+    return members_named_by(change.name, change.details.get(side), pattern)
+
+
+def members_named_by(address: str, attributes: object, pattern: re.Pattern[str]) -> set[str]:
+    """Return the members that a resource's address names or, with `count`, its attributes."""
+    if (found := pattern.findall(address)) or not INDEX.search(address):
         return set(found)
-    return {name for text in _short_texts(change.details.get(side)) for name in pattern.findall(text)}
+    return {name for text in _short_texts(attributes) for name in pattern.findall(text)}
 
 
 def _short_texts(attributes: object) -> Iterator[str]:

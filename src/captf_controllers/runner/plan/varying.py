@@ -48,7 +48,9 @@ class PlanDigests:
             for change in _changes(plan)
             for path, value in planned_values(change)
         }
-        return cls(key, plan, _digest(key, [inputs.hex(), changes, list(plan.missing)]), values)
+        return cls(
+            key, plan, _digest(key, [inputs.hex(), changes, [one.name for one in plan.doubts]]), values
+        )
 
     def varying(self, saved: str, *, compare: bool) -> frozenset[str]:
         """Return the digests of the attributes that may differ.

@@ -15,6 +15,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
+from captf_controllers.runner.protocol.verification import VerificationReport
 from captf_controllers.text import encoded, truncate
 
 #: Change this only if a field changes its name or its meaning, and convert the old form in `migrations.job_results`.
@@ -116,8 +117,10 @@ class PlanSummary:
     invoke: int = 0
     #: The resources of the state that the plan did not find, and that may exist in another account or region.
     missing: int = 0
+    #: The providers whose resources the plan creates with credentials that no Job has tested.
+    untested: Sequence[str] = ()
     output_changes: int = 0
-    #: The settings that differ from the witnessed values, as text for users.
+    #: The settings that differ from those that last found the resources, as text for users.
     changed_settings: str = ""
     #: Lines for users, of the form `<address> (<labels>)`. `truncated` means that the plan has more.
     resources: Sequence[str] = ()
@@ -146,8 +149,8 @@ class Result:
     changes: Changes | None = None
     drift: Drift | None = None
     plan: PlanSummary | None = None
-    #: The credentials that the Job ran with, and what they could see. See `jobs.verification_report`.
-    verification: dict[str, Any] = field(default_factory=dict)
+    #: None if the manager has asked for no verification, or if the Job has ended before it read that request.
+    verification: VerificationReport | None = None
     #: The addresses of the resources that the run removed from the state without destroying them.
     forgotten: Sequence[str] = ()
     #: The changes of running members that the apply has left out, or that the drift check has not counted.
