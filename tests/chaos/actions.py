@@ -66,6 +66,7 @@ SecretGroup = Literal["state", "last chunk", "backups", "inputs", "plan key"]
 Corruption = Literal["not gzip", "truncated", "encrypted", "no data", "old version", "extra chunk"]
 OwnerKind = Literal["MachineSet", "KubeadmControlPlane", "TalosControlPlane"]
 OutageEnding = Literal["upload succeeds", "upload fails", "pod is lost"]
+UnreadEnding = Literal["no response", "unsaved state", "killed", "failed", "succeeded"]
 
 OTHER_IDENTITY = "second"
 HOME_ACCOUNT = CREDENTIALS_MARKER
@@ -143,6 +144,26 @@ def lose_response(env: CheckedEnvironment, ref: ObjectRef) -> None:
     for job in _pick_job(env, ref):
         if env.runner.start(job):
             env.runner.finish_without_response(job)
+
+
+def lose_result(env: CheckedEnvironment, ref: ObjectRef, ending: UnreadEnding, deletes_job: bool) -> None:
+    """End a Job, and delete its pod before the manager reads it, as a drain does. A TTL also deletes the Job."""
+    for job in _pick_job(env, ref):
+        if not env.runner.start(job):
+            return
+        match ending:
+            case "no response":
+                env.runner.finish_without_response(job)
+            case "unsaved state":
+                env.runner.finish_without_api_server(job, pod_survives=True)
+            case "killed":
+                env.runner.finish(job, "no-result", "unrecorded")
+            case _:  # The runner itself stops before a plan that needs approval, and at a missing resource.
+                env.runner.finish(job, ending, "recorded")
+        env.run_of(job).is_unrecorded = True
+        env.remove(POD, pod_name(job))
+        if deletes_job:
+            env.delete_finished_jobs(ref_of(job))
 
 
 def delete_running_job(env: CheckedEnvironment, ref: ObjectRef, effect: Effect, pod_stays: bool) -> None:

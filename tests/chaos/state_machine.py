@@ -107,6 +107,7 @@ job_events = st.one_of(
     calls(actions.delete_running_job, effects, st.booleans()),
     calls(actions.api_outage_during_run, st.sampled_from(get_args(actions.OutageEnding))),
     calls(actions.lose_response),
+    calls(actions.lose_result, st.sampled_from(get_args(actions.UnreadEnding)), st.booleans()),
     calls(actions.take_backup),
     calls(actions.replace_key, accounts),
 )

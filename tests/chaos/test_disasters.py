@@ -52,6 +52,35 @@ def test_creation_without_a_response_is_not_repeated(env: CheckedEnvironment, ta
     assert len(env.cloud.tracked(target)) == 1
 
 
+@pytest.mark.parametrize("deletes_job", [False, True])
+@pytest.mark.parametrize("ending", get_args(actions.UnreadEnding))
+@pytest.mark.parametrize("target", [MACHINE_REF, POOL_REF])
+def test_hold_does_not_depend_on_a_result_that_is_deleted_unread(
+    env: CheckedEnvironment, target: ObjectRef, ending: actions.UnreadEnding, deletes_job: bool
+) -> None:
+    starting_points.reset(env, starting_points.machine_and_pool_applying)
+    actions.lose_result(env, target, ending, deletes_job)
+    run_normally(env)
+    expected = "True/StateRead" if ending in ("failed", "succeeded") else "False/ApplyOutcomeUnknown"
+    assert env.status_and_reason(*target, "StateReadable") == expected
+    assert len(env.cloud.tracked(target)) == 1
+
+
+@pytest.mark.parametrize("deletes_job", [False, True])
+def test_replacement_waits_for_approval_if_its_plan_is_deleted_unread(
+    env: CheckedEnvironment, deletes_job: bool
+) -> None:
+    starting_points.reset(env, starting_points.cluster_ready)
+    before = env.cloud.tracked(CLUSTER_REF)
+    actions.change_zone(env, CLUSTER_REF, "b")
+    env.advance(1)
+    env.settle(*CLUSTER_REF)
+    actions.lose_result(env, CLUSTER_REF, "succeeded", deletes_job)
+    run_normally(env)
+    assert env.status_and_reason(*CLUSTER_REF, "ApplyJobSucceeded") == "False/DestructivePlanBlocked"
+    assert env.cloud.tracked(CLUSTER_REF) == before
+
+
 @pytest.mark.parametrize("has_manager", [True, False])
 def test_replacement_during_a_deletion_keeps_the_finalizer(
     env: CheckedEnvironment, ref: ObjectRef, has_manager: bool

@@ -170,6 +170,11 @@ def _without_older_settings(ledger: Ledger) -> Ledger:
     return with_durable(ledger, verified=structs.replace(ledger.verified, salt="", settings={}))
 
 
+def forgotten_noted(ledger: Ledger) -> Ledger:
+    """Remove the list of forgotten resources once their note is stored, so that a user can delete that note."""
+    return with_durable(ledger, forgotten=())
+
+
 def creations_failed(ledger: Ledger, addresses: Sequence[str]) -> Ledger:
     """Record on the object, which outlives its Secrets, that an apply failed to create these resources."""
     known = tuple(dict.fromkeys((*addresses, *ledger.failed_creations)))

@@ -27,6 +27,7 @@ from captf_controllers.jobs.history import History
 from captf_controllers.json_paths import at, integer_at, optional_text_at, strings_at
 from captf_controllers.ledger.data_disks import MembersWithDisks
 from captf_controllers.ledger.stored_inputs import RunInputs
+from captf_controllers.migrations.job_results import failed_addresses
 from captf_controllers.missing.release import Verdict
 from captf_controllers.pool import module_hashes
 from captf_controllers.status.gate import Gate
@@ -39,11 +40,11 @@ MemberSettings = dict[str, Mapping[str, Any]]
 
 @dataclass(frozen=True, slots=True)
 class FailedApply:
-    """The latest apply, if it failed. Each item of `resources` has the form `<address>: <error>`."""
+    """The latest apply, if it failed. `resources` has the address and the line for users of each error."""
 
     job: str
     summary: str = ""
-    resources: Sequence[str] = ()
+    resources: Sequence[tuple[str, str]] = ()
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -196,10 +197,8 @@ class PoolFacts:
     @cached_property
     def errors(self) -> dict[str, str]:
         """The errors of the failed apply that concern a member's resource, by member name."""
-        lines = self.failed_apply.resources if self.failed_apply else ()
-        return {
-            name: line for line in lines for name in names.member_names_in(self.name, line.partition(": ")[0])
-        }
+        errors = self.failed_apply.resources if self.failed_apply else ()
+        return {name: line for address, line in errors for name in names.member_names_in(self.name, address)}
 
     @cached_property
     def failed_removals(self) -> set[str]:
@@ -236,7 +235,8 @@ def failed_apply(jobs: History, attempted: RunInputs | None, last_run: LastRun |
     error = last_run.error if last_run is not None and last_run.job == apply.name else None
     if error is None:
         return FailedApply(apply.name)
-    return FailedApply(apply.name, error.summary or "", error.resources or ())
+    resources = tuple(zip(failed_addresses(error), error.resources or (), strict=False))
+    return FailedApply(apply.name, error.summary or "", resources)
 
 
 def recorded_members(record: RunInputs | None) -> MemberSettings | None:

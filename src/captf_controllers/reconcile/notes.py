@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -18,9 +18,11 @@ from captf_controllers.deletion.record import (
     next_listing,
     stored_listing,
 )
-from captf_controllers.jobs.outcomes import FinishedJob
-from captf_controllers.observe.evidence import Evidence
+from captf_controllers.ledger import transitions
+from captf_controllers.observe.evidence import Evidence, retained_by
+from captf_controllers.reconcile.outcome_recorder import PERMANENT_ERRORS
 from captf_controllers.reconcile.scope import Scope
+from captf_controllers.runner.plan.resource_types import without_keys
 from captf_controllers.state.backups import fetch_backup, list_backups
 from captf_controllers.state.descriptions import Description, Resources, left_behind, managed_resources
 from captf_controllers.state.not_found_notes import (
@@ -32,10 +34,13 @@ from captf_controllers.state.not_found_notes import (
     write_notes,
 )
 from captf_controllers.state.parsing import StateUnreadable
+from captf_controllers.status.conditions import legible
 from captf_controllers.status.rejections import safe_message
 from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import SECRET
+
+_ADDRESS_BYTES = 1024
 
 #: The `outcome` of a deletion's record, and the `reason` label of the decision metric, for each mode of the cleanup.
 OUTCOMES = {
@@ -84,7 +89,7 @@ def note_before_job(scope: Scope, op: Operation, job: str) -> Noted:
 
 
 def note_after_jobs(scope: Scope) -> None:
-    """Correct the notes of each newly finished Job, and note the resources that it has forgotten."""
+    """Correct the notes of each newly finished Job."""
     for job in scope.jobs.finished:
         if not job.is_new:
             continue
@@ -93,23 +98,40 @@ def note_after_jobs(scope: Scope) -> None:
             withdraw_notes(
                 scope.client, scope.owner, job.name, found_all=found_all, may_run=job.result is None
             )
-        if forgotten := _forgotten_resources(scope.client, scope, job):
-            # Without a Job's name, no withdrawal changes the note.
-            _try_to_note(scope, forgotten, "Forgotten")
 
 
-def _forgotten_resources(client: Verbs, evidence: Evidence, job: FinishedJob) -> Resources:
-    """Describe the resources that a Job has forgotten, from the copies of the state before it.
+def forgotten_addresses(evidence: Evidence) -> list[str]:
+    """Return the addresses or blocks of the forgotten resources that may have no note yet.
 
-    A resource that no copy has is noted with only its address.
+    A runner lists them on the durable inputs Secret before they leave the state. Its result repeats them, which matters
+    if that Secret was lost, or if the Job is from a release up to 0.12.0.
     """
-    wanted = job.result.forgotten if job.result is not None else ()
+    durable = evidence.ledger.durable
+    listed = durable.forgotten if durable and not retained_by([durable.secret]) else ()
+    results = [job.result for job in evidence.jobs.finished if job.is_new and job.result]
+    reported = [address for result in results for address in result.forgotten]
+    return sorted({legible(address, _ADDRESS_BYTES) for address in (*listed, *reported)})
+
+
+def note_forgotten(scope: Scope) -> None:
+    """Note the resources that a Job forgets. Call this before a new backup, which may describe their successors."""
+    if addresses := forgotten_addresses(scope):
+        # Without a Job's name, no withdrawal changes the note.
+        _try_to_note(scope, _described(scope.client, scope, addresses), "Forgotten", PERMANENT_ERRORS)
+        scope.record(transitions.forgotten_noted(scope.ledger))
+
+
+def _described(client: Verbs, evidence: Evidence, addresses: Collection[str]) -> Resources:
+    """Describe resources from the newest copy of the state that has them. Any other one has only its address."""
+    wanted = set(addresses)
     found: dict[str, Description] = {}
-    for resources in _earlier_resources(client, evidence) if wanted else ():
-        found = {address: resources[address] for address in wanted if address in resources} | found
-        if len(found) == len(wanted):
+    for resources in _earlier_resources(client, evidence):
+        matches = {name: one for name, one in resources.items() if {name, without_keys(name)} & wanted}
+        found = matches | found
+        wanted -= {*matches, *map(without_keys, matches)}
+        if not wanted:
             break
-    return {address: found.get(address, Description()) for address in wanted}
+    return dict(sorted((found | dict.fromkeys(wanted, Description())).items()))
 
 
 def _earlier_resources(client: Verbs, evidence: Evidence) -> Iterator[Resources]:
@@ -141,10 +163,7 @@ def record_deletion(scope: Scope, step: Cleanup) -> DeletionRecord:
             _try_to_note(scope, resources, "Abandoned")
         earlier = [note for note in notes if note.reason != "Abandoned"]
         return DeletionRecord(outcome, listing_of(resources), earlier, step.detail)
-    # The cache shows each note but one that this reconcile has written.
-    forgot = any(job.result and job.result.forgotten for job in scope.jobs.finished)
-    notes = _notes(scope.client if forgot else scope.client.cached, scope)
-    return DeletionRecord(outcome, stored_listing(scope.jobs.views), notes)
+    return DeletionRecord(outcome, stored_listing(scope.jobs.views), _notes(scope.client, scope))
 
 
 def _known_resources(client: Verbs, evidence: Evidence) -> Resources:
@@ -162,11 +181,13 @@ def _notes(client: Verbs, evidence: Evidence) -> list[Note]:
     return [note for secret in secrets if (note := read_note(secret))]
 
 
-def _try_to_note(scope: Scope, resources: Resources, reason: NoteReason) -> None:
-    """Write a note that must not hold the object. If that fails, the log names the resources instead."""
+def _try_to_note(
+    scope: Scope, resources: Resources, reason: NoteReason, ignored: tuple[type[ApiError], ...] = (ApiError,)
+) -> None:
+    """Write a note that must not hold the object. After an `ignored` error, the log names the resources instead."""
     try:
         write_notes(scope.client, scope.owner, scope.cluster_name, resources, "", scope.now, reason)
-    except ApiError as error:
+    except ignored as error:
         scope.ctx.logger.warning(
             "failed to write the note of resources that keep running",
             reason=reason,

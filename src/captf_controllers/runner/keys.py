@@ -2,6 +2,7 @@
 
 APPLY_PROGRESS = "captf.io/apply-progress"
 DESTROY_PROGRESS = "captf.io/destroy-progress"
+FORGOTTEN = "captf.io/forgotten-resources"
 LOCK_INFO = "app.terraform.io/lock-info"
 STATE_PROTECTION = "captf.io/state-protection"
 

@@ -1,8 +1,8 @@
 """Stores notes of the resources that leave a state without being destroyed, and so may still exist.
 
 A note is written before the Job that may drop its resources, and corrected after that Job. For example, an apply or a
-destroy drops a missing resource only if an earlier Job has missed it too, or has failed to read it. Only a forgotten
-resource is noted after its Job, because only the plan shows it.
+destroy drops a missing resource only if an earlier Job has missed it too, or has failed to read it. Only the plan shows
+a forgotten resource, so its note is written from the list that the runner stores first. See `runner.report.forgotten`.
 
 A note is a Secret with addresses, names and IDs, and has no other part of the state. Nothing is ever destroyed from
 it, because an ID may belong to someone else by then.

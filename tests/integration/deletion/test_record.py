@@ -11,10 +11,12 @@ import pytest
 from tests.support import state_secrets
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import Case
-from tests.support.environment import OUTPUTS
+from tests.support.environment import OUTPUTS, TEAM
 from tests.support.steps import do
 
+from captf_controllers.api import ledger_keys, names
 from captf_runtime import log
+from captf_runtime.objects import JOB, POD, SECRET, Kind, annotations_of, name_of
 from captf_runtime.testing.faults import Match, forbidden
 
 VM = {"name": "m1", "id": "101"}
@@ -158,6 +160,27 @@ def test_removed_resource_is_noted_and_does_not_count_as_destroyed(
         {"hv_vm.a": "101"},
         {"hv_disk.a": "vol-7"},
     )
+
+
+@pytest.mark.parametrize("lost", [[POD], [POD, JOB]], ids=["pod", "pod and Job"])
+@pytest.mark.parametrize("op", ["apply", "destroy"])
+def test_note_of_a_forgotten_resource_does_not_depend_on_the_result(
+    captf: CommandLine, cluster_case: Case, op: str, lost: list[Kind]
+) -> None:
+    provision(case := cluster_case, hv_vm=VM, hv_disk=DISK)
+    (do.change_variables if op == "apply" else Case.delete)(case)
+    case.settle()
+    job, client = name_of(case.job(op)), case.harness.client
+    durable = names.durable_inputs_secret(case.kind, case.name)
+    listed = {ledger_keys.FORGOTTEN: json.dumps({"addresses": ["hv_disk.a"]})}
+    client.patch(SECRET, durable, {"metadata": {"annotations": listed}}, TEAM)
+    case.end(forgotten=["hv_disk.a"])
+    for kind in lost:
+        client.delete(kind, job if kind == JOB else f"{job}-x7k2p", TEAM, propagation_policy="Background")
+    case.settle()
+    assert notes(captf) == [("Forgotten", ["hv_disk.a vol-7"])]
+    if op == "apply":
+        assert ledger_keys.FORGOTTEN not in annotations_of(client.get(SECRET, durable, TEAM))
 
 
 def test_resource_that_a_destroy_forgets_is_noted(captf: CommandLine, machine_case: Case) -> None:

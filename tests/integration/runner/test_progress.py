@@ -6,7 +6,7 @@ import signal
 import sys
 
 import pytest
-from tests.support.fake_runtime import Process, failure, prints
+from tests.support.fake_runtime import Process, change, failure, prints
 from tests.support.runner_pod import (
     CREATED,
     FLAGS,
@@ -33,6 +33,44 @@ def applying(pod: Pod) -> Process:
     process = pod.image.start("apply", *FLAGS)
     eventually(lambda: "apply" in pod.called())
     return process
+
+
+def plan_to_forget(pod: Pod, op: str, addresses: list[str]) -> tuple[str, ...]:
+    """Let the operation's plan forget these resources. Return the flags of its run."""
+    record(pod)
+    pod.image.plan(*(change(address, "forget") for address in addresses))
+    if op == "apply":
+        return *FLAGS, "--guard-deletes", "--inputs-hash=h", "--allow-deletes-hash=h", "--allow-forget"
+    pod.image.script("plan", "".join(ui_line("planned_change", address, "remove") for address in addresses))
+    return *FLAGS, "--allow-forget"
+
+
+def forgotten(pod: Pod) -> tuple[str, ...]:
+    return decode_durable(pod.client.get(SECRET, RECORD, TEAM)).forgotten
+
+
+@pytest.mark.parametrize("op", ["apply", "destroy"])
+def test_forgotten_resources_are_recorded_before_they_leave_the_state(pod: Pod, op: str) -> None:
+    flags = plan_to_forget(pod, op, ["disk.b", "disk.a"])
+    pod.image.script(op, "exec sleep 600")
+    process = pod.image.start(op, *flags)
+    eventually(lambda: "apply" in pod.called())
+    process.send_signal(signal.SIGKILL)
+    process.communicate(timeout=60)
+    assert forgotten(pod) == ("disk.a", "disk.b")
+
+
+def test_many_forgotten_resources_are_recorded_as_their_block(pod: Pod) -> None:
+    flags = plan_to_forget(pod, "apply", [f'disk.a["workers-{number:040}"]' for number in range(300)])
+    pod.image.fields["reports"] = {"result": "result"}
+    assert (pod.image.run("apply", *flags).exit, forgotten(pod)) == (0, ("disk.a",))
+
+
+def test_nothing_is_forgotten_unless_that_is_recorded(pod: Pod) -> None:
+    flags = plan_to_forget(pod, "destroy", ["disk.a"])
+    pod.server.faults.add(Match(verb="update", resource="secrets", name=RECORD), forbidden())
+    assert "could not be recorded" in pod.image.run("destroy", *flags).error["tail"]
+    assert "apply" not in pod.called()
 
 
 def test_record_names_the_creations_of_a_killed_runner(pod: Pod) -> None:

@@ -165,7 +165,13 @@ class TestLastRun:
                 {"name": "init", "exitCode": 0, "durationMilliseconds": 1200},
                 {"name": "apply", "exitCode": 0, "durationMilliseconds": 1200},
             ],
-            "error": {"kind": "step", "step": "apply", "summary": "Error: boom", "resources": ["a: b"]},
+            "error": {
+                "kind": "step",
+                "step": "apply",
+                "summary": "Error: boom",
+                "resources": ["a: b"],
+                "addresses": ["a"],
+            },
         }
 
     def test_unknown_error_kind_is_reported_as_a_failed_step(self):

@@ -9,7 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from tests.support.job_objects import result
 
+from captf_controllers.api import workspace
 from captf_controllers.jobs.result import parse_result
+from captf_controllers.migrations.job_results import failed_addresses
 from captf_controllers.runner.protocol.result import (
     EMPTY_PLAN_HASH,
     PREVENT_DESTROY,
@@ -104,6 +106,11 @@ def test_result_of_0_12_0_is_read_whole():
 )
 def test_invalid_or_unsupported_document_is_ignored(text):
     assert parse_result(text) is None
+
+
+def test_status_of_0_12_0_has_the_failed_addresses_only_in_its_lines():
+    lines = ('vm.a["x: y"]: quota: exceeded', "vm.b: in use")
+    assert failed_addresses(workspace.RunError(kind="step", resources=lines)) == ['vm.a["x: y"]', "vm.b"]
 
 
 def test_unknown_fields_are_accepted():

@@ -37,7 +37,7 @@ def test_error_for_a_missed_vm_is_a_failure_only_if_the_member_may_be_replaced(
         has_applied_state=True,
         apply_incomplete=True,
         instances={},
-        failed_apply=FailedApply("job", resources=[f"{VM}: connection refused"]),
+        failed_apply=FailedApply("job", resources=[(VM, f"{VM}: connection refused")]),
         addresses=found,
         missing=[VM],
         unconfirmed_ids=() if is_confirmed else [PROVIDER_ID],

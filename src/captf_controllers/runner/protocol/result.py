@@ -4,7 +4,8 @@ The result is the termination message of the module's container. A larger one is
 message then has the hash of that report.
 
 Kubernetes can delete the pod, and with it the message, before the manager reads it. A fact whose loss could leave a
-resource untracked must therefore also be in the progress record. See `runner.report.apply_progress`.
+resource untracked must therefore also be on the durable inputs Secret. See `apply_progress` and `forgotten` in
+`runner.report`.
 """
 
 from __future__ import annotations

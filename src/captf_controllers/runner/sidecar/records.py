@@ -1,4 +1,4 @@
-"""The sidecar's requests apart from the state: the progress annotation, reports, events and the origin of the pod."""
+"""The sidecar's requests apart from the state: the progress annotations, reports, events and the origin of the pod."""
 
 from __future__ import annotations
 
@@ -13,12 +13,13 @@ from http import HTTPStatus
 from pathlib import Path
 from typing import Any
 
-from captf_controllers.json_paths import json_object, list_at, text_at
+from captf_controllers.json_paths import json_object, list_at, strings_at, text_at
 from captf_controllers.runner import keys, origin
 from captf_controllers.runner.protocol.request import Request
 from captf_controllers.runner.report import events
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.api_client import ServiceAccount, path_of
+from captf_controllers.runner.sidecar.client import MAX_FORGOTTEN_BYTES
 from captf_controllers.text import truncate
 
 REPORTS = ("plan", "log", "debug", "result")
@@ -27,6 +28,7 @@ MAX_EVENTS = 1000
 # The timeout is short, because a state write may be waiting behind the request.
 _TIMEOUT = 5.0
 _ORIGIN_TIMEOUT = 30.0
+_CONFLICT_ATTEMPTS = 5
 _MAX_INSTANCE_BYTES = 128
 _MAX_NAME_LENGTH = 200
 _REASON = re.compile(r"[A-Za-z]{1,64}")
@@ -77,6 +79,24 @@ class Records:
         metadata.pop("managedFields", None)
         self._record = self._secret("PUT", name, secret)
         return {"version": text_at(self._record, "metadata", "resourceVersion")}
+
+    def add_forgotten(self, body: bytes, attempts: int = _CONFLICT_ATTEMPTS) -> None:
+        """Add the request's `addresses` to those that have no note yet. See `report.forgotten`."""
+        name, self._record = self._settings.progress_record, {}
+        secret = self._secret("GET", name)
+        secret["metadata"].pop("managedFields", None)
+        annotations = secret["metadata"].setdefault("annotations", {})
+        lists = json_object(annotations.get(keys.FORGOTTEN, "")), _object(body)
+        addresses = {address for one in lists for address in strings_at(one, "addresses")}
+        annotations[keys.FORGOTTEN] = json.dumps({"addresses": sorted(addresses)})
+        if len(annotations[keys.FORGOTTEN]) > 2 * MAX_FORGOTTEN_BYTES:
+            raise _invalid(f"Secret {name} lists too many forgotten resources that have no note yet")
+        try:
+            self._secret("PUT", name, secret)
+        except ApiError as error:
+            if error.status != HTTPStatus.CONFLICT or attempts == 1:
+                raise
+            self.add_forgotten(body, attempts - 1)
 
     def read_report(self, report: str) -> dict[str, Any]:
         """Return the data of a report's Secret, in base64."""

@@ -27,7 +27,7 @@ from captf_controllers.runner.log import Log
 from captf_controllers.runner.protocol.request import Request
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.sidecar.api_client import ServiceAccount
-from captf_controllers.runner.sidecar.client import HOST, RETRY_HEADER, VARIABLE, Sidecar
+from captf_controllers.runner.sidecar.client import HOST, MAX_FORGOTTEN_BYTES, RETRY_HEADER, VARIABLE, Sidecar
 from captf_controllers.runner.sidecar.records import REPORTS, Records
 from captf_controllers.runner.sidecar.state_lock import StateLock, StateLockedError
 from captf_controllers.runner.sidecar.state_secrets import StateSecrets
@@ -93,6 +93,7 @@ def _service(settings: Request, environ: Mapping[str, str], sidecar: Sidecar, lo
         ("GET", "/origin"): Endpoint(lambda _: {"copy": records.is_copy()}),
         ("GET", "/progress"): Endpoint(lambda _: records.read_progress()),
         ("PUT", "/progress"): Endpoint(records.write_progress, _PROGRESS_BYTES),
+        ("PUT", "/forgotten"): Endpoint(records.add_forgotten, MAX_FORGOTTEN_BYTES),
         ("POST", "/events"): Endpoint(records.post_event, _SMALL_BYTES),
         ("GET", "/reports/plan"): Endpoint(lambda _: records.read_report("plan")),
         ("POST", "/state/open"): Endpoint(lambda _: store.open()),
