@@ -101,7 +101,7 @@ spec:
                 type: object
                 properties:
                   changedSettings:
-                    description: The names of the settings that differ from those that last saw the resources.
+                    description: The names of the settings that differ from those that last found the resources.
                     type: string
                     maxLength: 256
                     minLength: 1
@@ -182,6 +182,18 @@ spec:
                   truncated:
                     description: True if resources lists only some of the changed resources.
                     type: boolean
+                  untested:
+                    description: The providers whose resources the plan creates with credentials that no Job has
+                      tested. They may select another cloud account or region. After an approval, they count as
+                      tested.
+                    type: array
+                    items:
+                      description: A provider.
+                      type: string
+                      maxLength: 128
+                      minLength: 1
+                    maxItems: 32
+                    x-kubernetes-list-type: atomic
                   update:
                     description: The number of resources to update in place.
                     type: integer

@@ -12,9 +12,10 @@ from captf_controllers.authoring.trying import variables
 from captf_controllers.backup import file_format, workload
 from captf_controllers.contract import outputs, published, rendering
 from captf_controllers.identity import mirror_owners
+from captf_controllers.jobs import result
 from captf_controllers.ledger import access, corrections
 from captf_controllers.runner.operations import commands
-from captf_controllers.runner.plan import attribute_diff, plan_diff, summary, verification_result
+from captf_controllers.runner.plan import attribute_diff, plan_diff, summary
 from captf_controllers.runner.report import attachments
 from captf_controllers.runner.sidecar import records, server
 from captf_controllers.runner.state import restoration
@@ -96,7 +97,7 @@ _INPUTS: Final = (
     ),
     (
         "Providers for which one object can test new credentials",
-        f"{verification_result.MAX_PROVIDERS}, with names of {verification_result.MAX_PROVIDER_LENGTH} characters",
+        f"{result.MAX_PROVIDERS}, with names of {result.MAX_PROVIDER_LENGTH} characters",
         "Its Jobs do not test the credentials for the other providers.",
     ),
 )
