@@ -72,10 +72,10 @@ class OutcomeRecorder:
         is_in_group = ledger.verified is None or ledger.verified.group == group
         newly_tested = [name for name in report.tested if name not in report.matched]
         try:
-            self._store(ledger)
             if self.cluster and is_in_group and newly_tested:
                 hashes = dict.fromkeys(newly_tested, (request.salt, report.credentials))
                 store_tested(self.client, self.cluster, request.source, hashes)
+            self._store(ledger)
         except PERMANENT_ERRORS as error:
             self.logger.warning(
                 "failed to record the values with which the Job found its resources", job=job.name, err=error

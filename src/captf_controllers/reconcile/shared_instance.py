@@ -14,6 +14,8 @@ from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.jobs.blocker import Blocker
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.environment import Environment
+from captf_controllers.runner.plan.provider_table import is_vm, may_be_vm
+from captf_controllers.state.addresses import type_in_address
 from captf_controllers.state.missing import missing_in
 from captf_controllers.text import join_first
 from captf_runtime.client.errors import NotFound
@@ -44,12 +46,16 @@ def hold_shared_instance(env: Environment, evidence: Evidence, health: str) -> B
     if evidence.destroy_confirmed:
         return None
     vm_hash = evidence.state.vm_hash if evidence.state else ""
-    is_lost = health == reasons.INSTANCE_TERMINATED or any(
-        one.is_vm for one in missing_in(evidence.state).entries
-    )
+    is_lost = health == reasons.INSTANCE_TERMINATED or _is_vm_missing(evidence)
     keys = {vm_hash} if vm_hash and is_lost else instance_keys(evidence.obj, vm_hash)
     if not (others := find_sharing_machines(env, evidence.obj, keys)):
         return None
     listed = join_first(others, NAMES_SHOWN)
     detail = f"the destroy would delete an instance that also belongs to TerraformMachine {listed}"
     return Blocker(causes.SHARED_INSTANCE, detail, delays.STATE)
+
+
+def _is_vm_missing(evidence: Evidence) -> bool:
+    """Return whether a VM is certainly missing. `Entry.is_vm` also covers resources that only may be one."""
+    types = [type_in_address(one.address) for one in missing_in(evidence.state).entries if one.is_confirmed]
+    return any(is_vm(type_) or may_be_vm(type_) for type_ in types)

@@ -94,6 +94,8 @@ def test_only_backups_jobs_and_pods_are_left_to_the_garbage_collector(
     notes = {item for item in owned_object_names(case) if item.startswith("Secret/captf-not-found-")}
     assert len(notes) == (end is reconcile.abandons)
     left = {item for item in owned_object_names(case) - notes if not item.startswith(("Job/", "Pod/"))}
+    if case.kind == "TerraformCluster":  # So are the hashes of its tested credentials.
+        left.discard(f"Secret/{names.accepted_access_secret(case.name)}")
     assert left == {f"Secret/{name_of(backup)}"} != owned_object_names(case)
     assert name_of(backup) not in deleted_by_manager(case.harness)
     run_steps(case, do.collect_garbage)

@@ -18,7 +18,7 @@ from captf_controllers.controllers.setup import Caches, emptied_namespace_contro
 from captf_controllers.manager.options import ManagerOptions
 from captf_controllers.manager.wiring import build_manager
 from captf_controllers.rbac.sweep import sweep_all
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
+from captf_controllers.runner.protocol.verification import REQUEST_FILE
 from captf_runtime.objects import CONFIG_MAP, SECRET, Kind, Object, finalizers_of, labels_of, name_of
 from captf_runtime.testing.running_manager import RunningManager
 from captf_runtime.testing.waiting import eventually
@@ -123,8 +123,7 @@ def test_copies_do_not_change_the_verified_settings(cluster_case: Case) -> None:
     assert_destroy_can_start(case)
     files = case.files_of(names.per_run_secret(name_of(case.job("destroy"))))
     request = json.loads(files[REQUEST_FILE])
-    assert request["settings"].keys() >= {"identityRef", "jobs"}
-    assert not request.keys() & {"changed", "allowMissing"}
+    assert (request["has_resources"], request["changed"], request["allow_missing"]) == (True, [], False)
 
 
 @pytest.mark.real_apiserver

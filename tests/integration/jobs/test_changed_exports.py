@@ -13,12 +13,12 @@ from tests.support.environment import OUTPUTS, TEAM
 
 from captf_controllers.api import names
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER, TERRAFORM_MACHINE
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
+from captf_controllers.runner.protocol.verification import REQUEST_FILE
 from captf_runtime.objects import name_of
 
 APPLY = "ApplyJobSucceeded"
 FOUND = {"credentials": "0"}
-MISSED = FOUND | {"missing": 1, "notFound": "module.role.disk.main"}
+MISSED = FOUND | {"not_found": "module.role.disk.main"}
 
 
 def export(case: Case, network: str) -> None:
@@ -45,7 +45,7 @@ def fail(case: Case, **result: object) -> None:
 def miss_resources(case: Case) -> None:
     case.advance(1)
     plan = {"hash": "p2:1", "create": 2, "missing": 1}
-    case.end("blocked", plan=plan, steps=("init", "plan"), verification=MISSED | {"blocked": True})
+    case.end("blocked", plan=plan, steps=("init", "plan"), verification=MISSED | {"stop": "settings"})
     case.settle()
 
 

@@ -10,7 +10,8 @@ from tests.support.environment import TEAM, Harness, secret
 from captf_controllers.api.workspace import JobVolume, LocalReference
 from captf_controllers.identity.pod_credentials import read_pod_credentials
 from captf_controllers.ledger.access import JobEnvironment
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE, read_verification
+from captf_controllers.runner.missing.verification import read_verification
+from captf_controllers.runner.protocol.verification import REQUEST_FILE
 from captf_runtime.objects import CONFIG_MAP, SECRET
 
 
@@ -25,7 +26,11 @@ def test_manager_and_runner_compute_the_same_fingerprint(harness: Harness, tmp_p
         volumes=(JobVolume(name="settings", config_map_ref=LocalReference(name="cloud")),),
     )
     predicted = read_pod_credentials(harness.client, TEAM, "key", environment)
-    request = {"salt": "s", "credentials": predicted.fingerprint("s"), "variables": predicted.variables}
+    request = {
+        "salt": "other",
+        "tested": {"a/b": ["s", predicted.fingerprint("s")]},
+        "variables": predicted.variables,
+    }
     files = {
         REQUEST_FILE: json.dumps(request),
         "var/run/captf/credentials/TOKEN": "abc",
@@ -36,6 +41,6 @@ def test_manager_and_runner_compute_the_same_fingerprint(harness: Harness, tmp_p
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
 
-    for region, changed in (("east", ()), ("west", ("credentials",))):
+    for region, matched in (("east", ("a/b",)), ("west", ())):
         environ = {"TOKEN": "abc", "REGION": region, "POD": "pod-1"}
-        assert read_verification(tmp_path, tmp_path / "captf/config", environ).changed == changed
+        assert read_verification(tmp_path, tmp_path / "captf/config", environ).matched == matched

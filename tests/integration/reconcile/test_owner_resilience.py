@@ -21,6 +21,7 @@ from tests.support.owner_graph import (
     set_paused,
 )
 from tests.support.pool_machines import MemberPool
+from tests.support.steps import do
 
 from captf_controllers.api import ledger_keys, names
 from captf_controllers.api.kinds import TERRAFORM_PLAN
@@ -76,6 +77,7 @@ def save_reports(case: Case) -> None:
 @pytest.mark.parametrize("name", [name for name in situations.LIVE if not name.startswith("paused")])
 def test_owners_return_in_every_situation(case: Case, name: str) -> None:
     situations.LIVE[name](case)
+    do.collect_garbage(case)  # An earlier object with this name may have left dependents.
     assert_owners_return(case.harness)
 
 
@@ -159,6 +161,7 @@ def test_access_secret_regains_its_owner(
     cluster_case.provision()
     harness, name = cluster_case.harness, names.accepted_access_secret(cluster_case.name)
     lose_owner(harness)
+    harness.client.delete(SECRET, name, TEAM, propagation_policy="Background")
     metadata = {"name": name, "labels": {"captf.io/managed": "true"}}
     harness.create(
         SECRET, {"metadata": metadata | {"annotations": {ledger_keys.ACCEPTED_ACCESS: "[]"}}}, TEAM

@@ -149,18 +149,17 @@ def test_applied_inputs_and_backup_are_stored_after_the_rejection_ends(machine_c
     assert case.backups()
 
 
-def test_per_run_secret_of_a_rejected_apply_stays_until_a_plan_replaces_it(cluster_case: Case) -> None:
+def test_rejected_record_of_an_apply_does_not_keep_its_per_run_secret(cluster_case: Case) -> None:
+    """That Secret may have bootstrap data, and the next attempt to store the record needs nothing from it."""
     case = cluster_case
     run_steps(case, given.provisioned, do.change_variables, reconcile.starts("apply"))
     run_secret = names.per_run_secret(name_of(case.unfinished_jobs()[0]))
     do.succeed_job(case)
     reject(case, Match("patch", "secrets", name=names.durable_inputs_secret(case.kind, case.name)))
     run_steps(case, do.reconcile_once, is_reported)
-    assert case.has_secret(run_secret)
+    assert not case.has_secret(run_secret)
 
     run_steps(case, do.require_manual_approval, do.revert_variables, reconcile.starts("plan"))
-    run_steps(case, do.succeed_job, do.reconcile_once)
-    assert not case.has_secret(run_secret)
 
 
 @pytest.mark.parametrize(("failing", "longest"), [(1, 60), (600, 60), (1200, 120)])

@@ -114,7 +114,15 @@ CHECK_END = [
     "patch terraformmachines/status",
     "patch jobs",  # The outcome is recorded only once.
 ]
-FOUND_ALL = {"credentials": "ab", "matches": [0], "providers": ["aws"], "witnessed": ["aws"]}
+FOUND_ALL = {
+    "credentials": "ab",
+    "matched": ["aws"],
+    "tested": ["aws"],
+    "providers": ["aws"],
+    "knows_providers": True,
+    "has_found_resources": True,
+    "is_complete": True,
+}
 
 
 def requests_until_settled(case: Case) -> list[str]:
@@ -155,8 +163,12 @@ def test_clean_drift_check_makes_nineteen_requests(due: Case) -> None:
     assert len(due.jobs("drift")) == 3
 
 
-@pytest.mark.parametrize("news", [{"credentials": "cd", "matches": []}, {"missing": 1, "notFound": "a.b"}])
-def test_witness_or_loss_revalidates_the_ledger_before_the_first_write(due: Case, news: dict) -> None:
+@pytest.mark.parametrize(
+    "news", [{"credentials": "cd", "matched": []}, {"has_new_miss": True, "not_found": "a.b"}]
+)
+def test_new_credentials_or_a_miss_revalidate_the_ledger_before_the_first_write(
+    due: Case, news: dict
+) -> None:
     due.settle()
     due.end(verification=FOUND_ALL | news)
     reads = takewhile(lambda entry: entry.verb in ("get", "list"), requests_of_one_reconcile(due))
@@ -322,7 +334,7 @@ def test_vanished_check_ends_the_skip(due):
     assert requests_of_one_reconcile(due)
 
 
-@pytest.mark.parametrize("news", [{}, {"credentials": "cd", "matches": []}])
+@pytest.mark.parametrize("news", [{}, {"credentials": "cd", "matched": []}])
 def test_skip_leaves_no_write_and_keeps_the_schedule(due, news):
     due.settle()
     due.end(verification=FOUND_ALL | news)

@@ -161,7 +161,7 @@ def test_a_failing_remediation_backs_off_and_stops_at_the_limit(harness: Harness
 
 def trusts_outputs(harness: Harness, job: dict[str, Any]) -> bool:
     files = harness.client.get(SECRET, names.per_run_secret(name_of(job)), TEAM)["data"]
-    return json.loads(base64.b64decode(files["verify.json"])).get("outputsCurrent", False)
+    return json.loads(base64.b64decode(files["verify.json"]))["outputs_current"]
 
 
 def test_drift_check_does_not_trust_the_outputs_after_the_jobs_were_lost(harness: Harness) -> None:

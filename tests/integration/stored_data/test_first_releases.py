@@ -28,8 +28,8 @@ from captf_controllers.api.kinds import (
     TERRAFORM_PLAN,
     WORKLOAD_KINDS,
 )
-from captf_controllers.ledger.stored_inputs import TestedAccess as Access
-from captf_controllers.ledger.stored_inputs import WitnessedValues
+from captf_controllers.ledger.stored_inputs import VerifiedValues
+from captf_controllers.migrations.missing_resources import converted_access
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import (
     JOB,
@@ -106,18 +106,27 @@ def says(obj: Object) -> dict[str, tuple[str, str]]:
     return {item["type"]: (item["status"], item["reason"]) for item in conditions}
 
 
-@pytest.mark.parametrize(
-    ("key", "type_"),
-    [(ledger_keys.VERIFIED_VALUES, WitnessedValues), (ledger_keys.ACCEPTED_ACCESS, list[Access])],
-)
-def test_stored_results_of_verification_are_read_whole(key: str, type_: type) -> None:
+def stored_annotations(key: str) -> list[str]:
     objects = (
         json.loads(line) for path in RECORDINGS for line in gzip.decompress(path.read_bytes()).splitlines()
     )
     stored = [annotations_of(obj)[key] for obj in objects if key in annotations_of(obj)]
     assert stored
-    for text in stored:
-        assert json.loads(msgspec.json.encode(msgspec.json.decode(text, type=type_))) == json.loads(text)
+    return stored
+
+
+def test_stored_settings_and_providers_are_read() -> None:
+    for text in stored_annotations(ledger_keys.VERIFIED_VALUES):
+        stored = json.loads(text)
+        read = json.loads(msgspec.json.encode(msgspec.json.decode(text, type=VerifiedValues)))
+        assert read == {name: stored[name] for name in ("salt", "settings", "providers") if name in stored}
+
+
+def test_newest_accepted_credentials_count_as_tested() -> None:
+    for text in stored_annotations(ledger_keys.ACCEPTED_ACCESS):
+        newest = json.loads(text)[0]
+        tested = converted_access(text, None)[newest["source"]]
+        assert {tested[name] for name in newest["providers"]} == {(newest["salt"], newest["credentials"])}
 
 
 @pytest.mark.parametrize("recording", RECORDINGS, ids=lambda path: path.name)

@@ -52,9 +52,17 @@ def version(request: pytest.FixtureRequest) -> str:
 # The steps of a user, and the Jobs that follow from them
 
 
+def start_apply(case: Case) -> None:
+    """The recorded cluster has reported no providers, so a first apply waits two minutes for its refresh."""
+    case.settle()
+    if not case.unfinished_jobs():
+        case.advance(120)
+        case.settle()
+
+
 def retry(case: Case) -> None:
     case.advance(600)
-    case.settle()
+    start_apply(case)
     case.end()
 
 
@@ -66,13 +74,13 @@ def confirm_and_apply(case: Case) -> None:
 
 def restore(case: Case) -> None:
     case.restore(case.status["stateBackups"][0]["serial"])
-    case.settle()
+    start_apply(case)
     case.harness.finish_job(case.job("restore"))
 
 
 def restore_and_destroy(case: Case) -> None:
     restore(case)
-    case.settle()
+    start_apply(case)
     case.harness.finish_job(case.job("destroy"))
 
 

@@ -22,6 +22,7 @@ from captf_controllers.runner.protocol.result import (
     RunError,
     Step,
 )
+from captf_controllers.runner.protocol.verification import StopCause, VerificationReport
 
 EXAMPLE = {"version": 2, "runtime_version": "1.11.4", "steps": [["init", 0, 1.2]], "changes": {"add": 1}}
 
@@ -50,7 +51,7 @@ def test_result_of_0_12_0_is_read_whole():
             "changedSettings": "exports",
             "vms": [f"{member} (replace, tainted)", "3 more"],
         },
-        "verification": {"credentials": "ab", "matches": [0]},
+        "verification": {"credentials": "ab", "providers": ["a/b"], "unproven": ["a/b"], "blocked": True},
         "forgotten": f"{member}, {odd} and 7 more",
         "forgottenIds": ["0123abcd", "4567abcd"],
         "omitted": "vm.b (replace)",
@@ -77,7 +78,9 @@ def test_result_of_0_12_0_is_read_whole():
             vms=tuple(document["plan"]["vms"]),
             tainted_vms=(member,),
         ),
-        verification=document["verification"],
+        verification=VerificationReport(
+            "ab", untested=("a/b",), providers=("a/b",), knows_providers=True, stop=StopCause.CREDENTIALS
+        ),
         forgotten=(member, odd),
         omitted="vm.b (replace)",
         failed_creations=tuple(document["failedCreations"]),

@@ -25,9 +25,9 @@ from captf_controllers.ledger.access import Access, JobEnvironment
 from captf_controllers.ledger.model import EverApplied, Ledger
 from captf_controllers.ledger.unfinished import Progress, encode_progress
 from captf_controllers.ledger.values import JobValues, Situation, SpecValues, choose_values
+from captf_controllers.missing.settings import compare_settings
 from captf_controllers.observe.holds import missing_state
 from captf_controllers.state.parsing import State
-from captf_controllers.verification.fingerprints import request_verification
 from captf_runtime.client import Conflict, NotFound
 from captf_runtime.objects import Kind, Object
 from captf_runtime.testing.fake.objects import merge
@@ -252,7 +252,7 @@ def test_destroy_with_lost_copies_never_uses_values_that_were_only_attempted(his
             assert regions_in(values) <= set(regions_that_ran(history)), lost
         else:
             assert (APPLIED in lost, regions_in(values), bool(values.warning)) == (True, {"spec"}, True), lost
-            assert request_verification(remaining.load(), values.run_inputs(""), "salt").changed, lost
+            assert compare_settings(remaining.load(), values.run_inputs(""), "salt").changed, lost
 
 
 @given(histories)
