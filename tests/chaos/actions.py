@@ -7,11 +7,12 @@ situation does nothing, so the randomized tests can run any action at any time.
 from __future__ import annotations
 
 import base64
+import copy
 import gzip
 import json
 from collections.abc import Iterable
 from contextlib import suppress
-from datetime import timedelta
+from datetime import datetime, timedelta
 from typing import Literal
 
 from tests.chaos import cluster_api
@@ -91,6 +92,7 @@ def annotate(env: CheckedEnvironment, ref: ObjectRef, key: str, value: str | Non
 def advance_time(env: CheckedEnvironment, ref: ObjectRef, seconds: float) -> None:
     """Advance the clock. The Job controller ends the Jobs that exceed their deadline."""
     env.advance(seconds)
+    env.record_ready_nodes()
     env.cloud.denied = {name: end for name, end in env.cloud.denied.items() if end > env.clock.now()}
     env.runner.kill_overdue_pods()
     for job in env.overdue_jobs():
@@ -391,6 +393,16 @@ def replace_key(env: CheckedEnvironment, ref: ObjectRef, account: str, region: s
     _set_key(env, IDENTITY, f"{account}:{env.cloud.next_number()}@{region}")
 
 
+def current_key(env: CheckedEnvironment) -> str:
+    return base64.b64decode(env.peek(SECRET, f"{IDENTITY}-credentials", OPERATOR)["data"]["TOKEN"]).decode()
+
+
+def has_home_key(env: CheckedEnvironment) -> bool:
+    """Return whether the identity's key selects the account and the region in which the cluster was created."""
+    key = current_key(env)
+    return key.partition(":")[0] == HOME_ACCOUNT and not key.partition("@")[2]
+
+
 def _set_key(env: CheckedEnvironment, identity: str, key: str) -> None:
     name = f"{identity}-credentials"
     with _ignore_rejection:
@@ -464,19 +476,23 @@ def node_change(env: CheckedEnvironment, ref: ObjectRef) -> tuple[str, str] | No
 def update_node(env: CheckedEnvironment, ref: ObjectRef) -> None:
     """Report on the Machine whether its server runs, as Cluster API does after a delay.
 
-    `setNodeHealthyAndReadyConditions` copies the transition time from the Node. Its simulated clock is right.
+    `setNodeHealthyAndReadyConditions` copies the transition time of `NodeReady` from the Node, unless it cannot reach
+    the workload cluster. `NodeHealthy` gets the management cluster's time, so after a move it has the time of the move.
     """
-    if change := node_change(env, ref):
-        is_joining = not env.node_condition(ref) and not is_deleting(env.peek(MACHINE, ref.name) or {})
-        if is_joining and env.cloud.modules[ref.workload].has_data and not _gives_up_data(env, ref):
-            env.cloud.keeps_data.add(ref)
-        set_machine_condition(env, ref, "NodeReady", *change, nodeRef={"name": ref.name})
-        if env.node_status(ref) == "True":
-            env.cloud.down_since_miss.discard(ref)
-            env.cloud.down_since_any_miss.discard(ref)
-            env.cloud.down_while_missed.pop(ref, None)
-        elif ref.is_member and ref in env.cloud.misses:
-            env.cloud.down_while_missed.setdefault(ref, env.clock.now().replace(microsecond=0))
+    if (change := node_change(env, ref)) is None:
+        return
+    cloud, (status, reason) = env.cloud, change
+    is_joining = not env.node_condition(ref) and not is_deleting(env.peek(MACHINE, ref.name) or {})
+    if is_joining and cloud.modules[ref.workload].has_data and not _gives_up_data(env, ref):
+        cloud.keeps_data.add(ref)
+    is_running = cloud.has_live_kubelet(ref)
+    if ref not in cloud.node_objects or cloud.node_objects[ref][0] != is_running:
+        cloud.node_objects[ref] = is_running, env.clock.now() + cloud.workload_clock_error
+    time = None if cloud.connection_down else cloud.node_objects[ref][1]
+    env.record_ready_nodes()
+    set_machine_condition(env, ref, "NodeHealthy", status, reason.replace("Ready", "Healthy"))
+    set_machine_condition(env, ref, "NodeReady", status, reason, time, nodeRef={"name": ref.name})
+    env.record_ready_nodes()
 
 
 def _gives_up_data(env: CheckedEnvironment, ref: ObjectRef) -> bool:
@@ -524,12 +540,20 @@ def check_health(env: CheckedEnvironment, ref: ObjectRef) -> bool:
 
 
 def set_machine_condition(
-    env: CheckedEnvironment, ref: ObjectRef, type_: str, status: str, reason: str, **fields: object
+    env: CheckedEnvironment,
+    ref: ObjectRef,
+    type_: str,
+    status: str,
+    reason: str,
+    time: datetime | None = None,
+    **fields: object,
 ) -> None:
-    """Set a condition of the Machine, and other `fields` of its status."""
-    condition = {"type": type_, "status": status, "reason": reason, "message": ""}
-    condition["lastTransitionTime"] = format_time(env.clock.now())
-    conditions = conditions_of(env.peek(MACHINE, ref.name) or {}) | {type_: condition}
+    """Set a condition of the Machine, and other `fields` of its status. Only a new `status` changes its time."""
+    conditions = conditions_of(env.peek(MACHINE, ref.name) or {})
+    condition = conditions.get(type_, {})
+    if condition.get("status") != status:
+        condition = {"lastTransitionTime": format_time(time or env.clock.now())}
+    conditions[type_] = condition | {"type": type_, "status": status, "reason": reason, "message": ""}
     change = {"status": {"conditions": [*conditions.values()], **fields}}
     with _ignore_rejection:
         env.client.patch(MACHINE, ref.name, change, TEAM, subresource="status")
@@ -775,8 +799,9 @@ def take_backup(env: CheckedEnvironment, ref: ObjectRef) -> None:
     env.record_new_jobs()
     runs = list(env.cloud.runs.values())
     changing = [run for run in runs if run.changing]
+    lookups = copy.deepcopy(env.cloud.lookups)
     env.backup = TakenBackup(
-        cluster_backup.take_backup(env), runs, changing, set(env.cloud.requested_restores)
+        cluster_backup.take_backup(env), runs, changing, set(env.cloud.requested_restores), lookups
     )
 
 
@@ -798,7 +823,8 @@ def restore_backup(env: CheckedEnvironment, ref: ObjectRef, options: RestoreOpti
     # No controller can know about a run that is newer than the backup. An etcd snapshot keeps all UIDs, so it does
     # not even show that a pending Job may have run since.
     known = env.backup.changing if is_etcd else env.backup.runs
-    cloud.record_restore(known, lost=[other for other in cloud.modules if env.object_of(other) is None])
+    lost = [other for other in cloud.modules if env.object_of(other) is None]
+    cloud.record_restore(known, lost, env.backup.lookups)
     cloud.requested_restores = set(env.backup.requested_restores)
     for obj in filter(None, map(env.object_of, cloud.modules)):
         if at(obj, "status", "activeJob", "operation") == "destroy":
@@ -848,6 +874,9 @@ def _roll_back_jobs(env: CheckedEnvironment, backup: TakenBackup) -> None:
                 run.restored,
                 inputs_lost=run.inputs_lost,
                 owner_uid=run.owner_uid,
+                created_at=run.created_at,
+                ready_until=run.ready_until,
+                machines=run.machines,
             )
             backup.runs.append(env.run_of(job))  # The backup includes the Job of this run.
         else:

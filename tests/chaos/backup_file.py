@@ -6,6 +6,7 @@ comparing anything, which is the most dangerous use of an outdated backup.
 
 from __future__ import annotations
 
+import copy
 import io
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
@@ -15,6 +16,7 @@ from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, ObjectRef, Run
 from tests.chaos.cloud_environment import infrastructure_of
+from tests.chaos.lookups import Lookups
 from tests.support import cluster_backup
 from tests.support.environment import TEAM
 
@@ -35,6 +37,7 @@ class BackupFile:
     runs: list[Run]
     requested_deletions: set[ObjectRef]
     requested_restores: set[ObjectRef]
+    lookups: Lookups
 
 
 def take(env: CheckedEnvironment) -> BackupFile | None:
@@ -54,6 +57,7 @@ def take(env: CheckedEnvironment) -> BackupFile | None:
         list(cloud.runs.values()),
         {ref for ref in cloud.modules if uid_of(env.object_of(ref) or {}) in cloud.requested_deletions},
         set(cloud.requested_restores),
+        copy.deepcopy(cloud.lookups),
     )
 
 
@@ -89,11 +93,10 @@ def reuse_ids(env: CheckedEnvironment, ref: ObjectRef) -> set[str]:
 
 def _forget_newer_facts(env: CheckedEnvironment, file: BackupFile) -> None:
     cloud = env.cloud
-    cloud.record_restore(file.runs, lost=cloud.modules.keys() - file.objects)
+    cloud.record_restore(file.runs, lost=cloud.modules.keys() - file.objects, lookups=file.lookups)
     for ref in file.requested_deletions:
         if obj := env.object_of(ref):
             cloud.requested_deletions.add(uid_of(obj))
-    cloud.down_since_any_miss.clear()  # A restored state does not excuse the loss of a renamed server.
     cloud.requested_restores = set(file.requested_restores)
 
 

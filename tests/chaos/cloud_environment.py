@@ -299,8 +299,8 @@ class CloudEnvironment(Harness):
         current = annotations_of(self.peek(SECRET, mirror) or {}).get(storage_keys.SOURCE_HASH)
         return {annotations_of(one).get(storage_keys.SOURCE_HASH) for one in cached} - {current}
 
-    def cached_accepted_keys(self) -> frozenset[str]:
-        """Return the fingerprints in the cluster's accepted access, as the manager's cache shows them."""
+    def cached_tested_keys(self) -> frozenset[str]:
+        """Return the hashes of the cluster's tested credentials, as the manager's cache shows them."""
         name = names.accepted_access_secret(CLUSTER_REF.name)
         secret = next((one for one in self.cache.list(SECRET, TEAM) if name_of(one) == name), {})
         if not at(secret, "metadata", "ownerReferences"):
@@ -327,7 +327,7 @@ class CloudEnvironment(Harness):
             identity = at(self.object_of(CLUSTER_REF), "spec", "identityRef")
             variables = at(self.peek(SECRET, "variables"), "data")
             older_keys = self._cached_older_keys(credentials_of(job))
-            run.corrections = image, requests, identity, variables, self.cached_accepted_keys(), older_keys
+            run.corrections = image, requests, identity, variables, self.cached_tested_keys(), older_keys
             if obj and (values := self.runner.values_of(job)):
                 exports = self.runner.input_of(job, "captf_cluster_outputs")
                 cluster = self.object_of(CLUSTER_REF)
@@ -336,19 +336,21 @@ class CloudEnvironment(Harness):
                 if run.op == "apply" and older_keys:
                     self.cloud.retry_requests.setdefault((ref, "new key", values.key), False)
             if run.op == "apply":
-                run.accepted_keys = self.cached_accepted_keys()
-            run.down_since_miss = frozenset(self.cloud.down_since_miss)
-            run.not_ready = frozenset(
-                infrastructure_of(machine)
-                for machine in self.stored(MACHINE)
-                if "nodeRef" not in machine.get("status", {})
-                or self.node_status(infrastructure_of(machine)) == "Unknown"
-                or self.peek(CLUSTER, CLUSTER_REF.name) is None
-            )
-            run.is_key_rejected = self.cloud.rejects_key({CLUSTER_REF, *self.ready_machines()} - {ref})
+                run.tested_keys = self.cached_tested_keys()
+            self._record_nodes_seen_by(run, job)
             self.cloud.runs[uid_of(job)] = run
             new.append(run)
         return new
+
+    def _record_nodes_seen_by(self, run: Run, job: Object) -> None:
+        self.record_ready_nodes()
+        run.created_at = creation_timestamp_of(job)
+        run.machines = frozenset(map(infrastructure_of, self.stored(MACHINE)))
+        run.ready_until = dict(self.cloud.lookups.ready_until)
+
+    def record_ready_nodes(self) -> None:
+        now = self.clock.now().replace(microsecond=0)
+        self.cloud.lookups.ready_until |= {ref.name: now for ref in self.ready_machines()}
 
     def run_of(self, job: Object) -> Run:
         self.record_new_jobs()

@@ -2,8 +2,8 @@
 
 `Fleet.run` plays Cluster API, the kubelets, the garbage collector and the Job controller. Cluster API replaces each
 Machine that fails its health check. The fleet reconciles an object only when its requeue delay has passed or a watch
-would enqueue it, so a test can limit how long a workflow takes. No method approves a plan or sets an annotation for a
-user.
+would enqueue it, so a test can limit how long a workflow takes. Only `Fleet.user` approves a plan or sets an
+annotation for a user.
 """
 
 from __future__ import annotations
@@ -43,8 +43,8 @@ JOB_SECONDS = 20
 NODE_SECONDS = 40
 #: The time from the end of the first check that misses a server until the second check has ended.
 CONFIRM_SECONDS = 180 + JOB_SECONDS
-#: The time in which a destroy misses a resource for the first time, waits for its backoff, and misses it again.
-SECOND_LOOK_SECONDS = 2 * JOB_SECONDS + 70
+#: The time in which a destroy misses a resource for the first time, waits for its release, and runs again.
+SECOND_LOOK_SECONDS = 180 + JOB_SECONDS + 5
 #: The time after which Cluster API deletes a Machine that has failed its health check.
 REMEDIATION_SECONDS = 2
 #: The settings of the shipped templates.
@@ -99,6 +99,8 @@ class Fleet:
         self.node_seconds = NODE_SECONDS
         #: The machines that Cluster API has deleted by itself, each with its replacement.
         self.replaced: dict[ObjectRef, ObjectRef] = {}
+        #: A user who watches the cluster, and acts whenever the controllers wait.
+        self.user: Callable[[Fleet], None] | None = None
         self._timers: dict[object, float] = {}
         self._draining: dict[ObjectRef, int] = {}
         self._requeues: dict[ObjectRef, float] = {}
@@ -222,6 +224,9 @@ class Fleet:
         end = clock.monotonic() + seconds
         while True:
             self._settle()
+            if self.user:
+                self.user(self)
+                self._settle()
             if until():
                 return True
             if clock.monotonic() >= end:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import random
 from collections.abc import Callable
 
@@ -11,9 +10,9 @@ from tests.chaos.actions import OTHER_ACCOUNT
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef, address_of
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, Fleet, Shape
-from tests.chaos.known_issues import KnownIssue
+from tests.chaos.questions import answer_questions
 from tests.chaos.simulated_runner import Outcome, pod_name
-from tests.support.environment import IDENTITY, OPERATOR, TEAM
+from tests.support.environment import TEAM
 from tests.support.ipam import Allocator
 
 from captf_runtime.objects import SECRET
@@ -68,12 +67,6 @@ def add_machine_whose_apply_fails(fleet: Fleet) -> ObjectRef:
     return ref
 
 
-def current_key(fleet: Fleet) -> str:
-    return base64.b64decode(
-        fleet.env.peek(SECRET, f"{IDENTITY}-credentials", OPERATOR)["data"]["TOKEN"]
-    ).decode()
-
-
 def scale_up(fleet: Fleet, ref: ObjectRef) -> None:
     if len(fleet.refs) < 6:
         fleet.add_machine()
@@ -97,17 +90,10 @@ def delete_server(fleet: Fleet, ref: ObjectRef) -> None:
     cloud = fleet.env.cloud
     servers = cloud.tracked(ref, "server")
     cloud.remove(servers)
-    is_ready = fleet.env.node_status(ref) == "True"
-    # A Node that returns during a Job counts as Ready after that Job's miss, so another name would need a person.
-    earlier = {
-        uid for uid, run in cloud.runs.items() if run.initialized or (is_ready and ref in run.not_ready)
-    }
-    has_moved = is_ready and ref in cloud.misses
+    earlier = {uid for uid, run in cloud.runs.items() if run.initialized}
 
     def is_known_loss() -> bool:  # The health does not show this, because a missing disk affects it too.
         runs = (run for uid, run in cloud.runs.items() if uid not in earlier and run.ref == ref.workload)
-        if has_moved:  # The documented limit: a new name is accepted until the Node is reported as down.
-            runs = (run for run in runs if ref in run.not_ready)
         if not any(run.changing and run.failed_at is None for run in runs):
             return False  # No Job has succeeded since, so the state may still list an earlier loss.
         outputs = fleet.env.state_of(ref.workload).document.get("outputs", {})
@@ -154,20 +140,6 @@ def select_other_account(fleet: Fleet, ref: ObjectRef) -> None:
 FATAL = scale_down, delete_server, reuse_id_at_once, lose_host
 
 
-def needs_override(fleet: Fleet, ref: ObjectRef) -> bool:
-    """Return whether a VM was lost before its key was tested, and that key has changed."""
-    env = fleet.env
-    runs = [run for run in env.cloud.runs.values() if run.ref == ref and run.changing]
-    if not runs or env.cloud.tracked(ref, "server"):
-        return False
-    key = runs[0].values.key
-    was_accepted = key == actions.HOME_ACCOUNT or runs[0].verification.accepted
-    was_witness = any(run.verification.ready and not run.is_key_rejected for run in runs)
-    if was_accepted or was_witness:
-        return False
-    return bool(fleet.key_lifetime) or current_key(fleet) != key
-
-
 def is_dead_and_stateful(fleet: Fleet, ref: ObjectRef) -> bool:
     """Return whether a machine has lost its VM after its Node has joined, and its health check ignores the Node."""
     cloud = fleet.env.cloud
@@ -176,7 +148,7 @@ def is_dead_and_stateful(fleet: Fleet, ref: ObjectRef) -> bool:
 
 
 def play(fleet: Fleet, events: list[Event], seed: int) -> None:
-    """Run and print ten random events. Afterwards no Job hangs and Cluster API reaches the Nodes."""
+    """Run and print ten random events. Afterwards no Job hangs, the Nodes are reachable, and a user is present."""
     chance = random.Random(f"{fleet.shape.name} {seed}")
     if chance.random() < 0.5:
         fleet.env.cloud.health_checks |= dict.fromkeys(fleet.machines, "default")
@@ -193,10 +165,7 @@ def play(fleet: Fleet, events: list[Event], seed: int) -> None:
     fleet.env.cloud.connection_down = False
     if any(is_dead_and_stateful(fleet, ref) for ref in fleet.machines):
         fleet.env.cloud.waits_for_person.add("a lost VM of a stateful worker")
-    for ref in fleet.refs:
-        if needs_override(fleet, ref):
-            fleet.env.cloud.excuse_wait(KnownIssue.VM_LOST_BEFORE_KEY_TEST, ref.name)
-            actions.confirm_destroy(fleet.env, ref, allow_missing=True)
+    fleet.user = answer_questions
 
 
 def renew_token(fleet: Fleet, ref: ObjectRef) -> None:

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 from tests.chaos import actions, backup_file, machine_pool
-from tests.chaos.cloud import NAME_IN_DOUBT, ObjectRef
-from tests.chaos.cloud_environment import infrastructure_of
+from tests.chaos.cloud import ObjectRef
 from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, Fleet
 from tests.chaos.fleet_events import (
     Event,
@@ -16,13 +15,7 @@ from tests.chaos.fleet_events import (
     rotate_key,
     scale_down,
 )
-from tests.chaos.host_events import REFRESH_SECONDS, rename, restore_under_another_name, servers
-from tests.chaos.simulated_module import TYPE_WITH_MAC
-
-from captf_controllers.api import ledger_keys
-from captf_controllers.api.kinds import MACHINE
-from captf_controllers.observe.exemptions import has_moved
-from captf_runtime.objects import annotations_of
+from tests.chaos.host_events import REFRESH_SECONDS, rename, restore_under_another_name
 
 #: The time after which a Job that cannot pull its digest has been replaced with one that runs the tag.
 FALLBACK_SECONDS = 190
@@ -45,24 +38,6 @@ def move_while_off(fleet: Fleet, ref: ObjectRef) -> None:
     check(fleet, ref)
     power_on(fleet, ref)
     fleet.run(NODE_SECONDS)
-
-
-def end_migrations(fleet: Fleet) -> None:
-    """Move the servers back. A member whose VM was deleted on another host waits for `allow-missing`.
-
-    So does one whose VM was deleted after its Node had outlived a doubt about its name.
-    """
-    env, cloud = fleet.env, fleet.env.cloud
-    for ref in filter(lambda ref: ref.is_member, map(infrastructure_of, env.stored(MACHINE))):
-        is_deleted = not servers(fleet, ref)
-        is_marked = has_moved(env.peek(MACHINE, ref.name) or {})
-        may_have_moved = cloud.migrated.union(cloud.new_names if is_marked else ())
-        if is_deleted and any(name.startswith(f"{ref.name}-") for name in may_have_moved):
-            cloud.waits_for_person.add("a moved VM of a pool's member that was deleted")
-            fleet.delete_machine(ref)
-            actions.confirm_destroy(env, ref, allow_missing=True)
-    cloud.migrated.clear()
-    cloud.outlived.clear()
 
 
 def deny_twice(fleet: Fleet, ref: ObjectRef) -> None:
@@ -112,32 +87,13 @@ def resize_pool(fleet: Fleet, ref: ObjectRef) -> None:
     machine_pool.scale(fleet.env, 3 if machine_pool.replicas(fleet.env) == 2 else 2)
 
 
-def end_doubts_about_names(fleet: Fleet, ref: ObjectRef) -> None:
-    """After a restore or a miss, another name waits for a user if no Node can show that the VM is the object's own."""
-    cloud = fleet.env.cloud
-    was_restored = ledger_keys.RESTORED in annotations_of(fleet.env.get(*ref))
-    if was_restored and (reused := cloud.reused_ids.intersection(fleet.env.state_of(ref).ids or ())):
-        cloud.waits_for_person.add(NAME_IN_DOUBT)
-        cloud.reused_ids -= reused
-    if cloud.modules[ref].server_type == TYPE_WITH_MAC:
-        return  # CAPTF recognizes the object's own servers.
-    for server in cloud.tracked(ref, "server"):
-        machine = cloud.existing[server].machine
-        # A member has no Node if its apply has failed and reported no provider ID.
-        is_in_doubt = machine not in cloud.nodes and (was_restored or machine in cloud.misses)
-        if is_in_doubt and cloud.new_names.pop(server, None):
-            cloud.waits_for_person.add(NAME_IN_DOUBT)
-
-
 def end_faults(fleet: Fleet) -> None:
     """Give the faults the time to cause a replacement, and then start every server and repair the registry."""
     fleet.run(REFRESH_SECONDS + CONFIRM_SECONDS)
-    end_migrations(fleet)
+    fleet.env.cloud.migrated.clear()
     fleet.env.cloud.stopped.clear()
     fleet.env.cloud.denied.clear()
     fleet.without_digest.clear()
-    for ref in fleet.refs:
-        end_doubts_about_names(fleet, ref)
     fleet.run(NODE_SECONDS)
 
 

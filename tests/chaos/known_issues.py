@@ -13,8 +13,6 @@ class KnownIssue(StrEnum):
     ID_REUSED_BEFORE_RESTORE = "id-reused-before-restore"
     UNTESTED_KEY = "untested-key"
     KEY_OF_ANOTHER_REGION = "key-of-another-region"
-    KEY_REJECTED_AFTER_REBOOT = "key-rejected-after-reboot"
-    VM_LOST_BEFORE_KEY_TEST = "vm-lost-before-key-test"
     RECORD_DELETED = "record-deleted"
     ALL_RECORDS_DELETED = "all-records-deleted"
     NOT_IN_BACKUP = "not-in-backup"

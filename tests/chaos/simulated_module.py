@@ -96,9 +96,21 @@ def servers_in(cloud: Cloud, run: Run, resources: Sequence[Object]) -> dict[str,
     }
 
 
-def has_same_mac(stored: Object, found: Object) -> bool:
-    """Return whether the attributes of a server show that it has kept its MAC address."""
-    return "network_device" in stored and stored["network_device"] == found["network_device"]
+def attributes_in(state: Object) -> dict[str, Object]:
+    """Return the attributes of each resource of a state, by its address."""
+    return {
+        address_of(resource["type"], instance.get("index_key", "")): instance["attributes"]
+        for resource in state["resources"]
+        for instance in resource["instances"]
+    }
+
+
+def is_recognizable(stored: Object, found: Object | None) -> bool:
+    """Return whether a resource was found, and has kept its name or its MAC address."""
+    if found is None:
+        return False
+    has_same_mac = "network_device" in stored and stored["network_device"] == found["network_device"]
+    return has_same_mac or stored["name"] == found["name"]
 
 
 def _interfaces(cloud: Cloud, id_: str) -> list[Object]:

@@ -10,7 +10,7 @@ from hypothesis.stateful import initialize, invariant, rule
 from tests.chaos import actions, backup_file, starting_points
 from tests.chaos.backup_file import BackupFile
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import ALL_REFS, MACHINE_REF, POOL_REF, ObjectRef
+from tests.chaos.cloud import ALL_REFS, CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef
 from tests.chaos.fleet import JOB_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.fleet_events import health
 from tests.chaos.fleet_faults import power_off
@@ -193,7 +193,8 @@ class RestoredManagementCluster(ManagementCluster):
         """Record that a state may reach an object in another way: by adoption, or by another kind of restore."""
         cloud = self.env.cloud
         for (ref, uid), ids in self.reused.items():
-            if uid_of(self.env.object_of(ref) or {}) != uid or ref in cloud.requested_restores:
+            is_unmarked = uid_of(self.env.object_of(ref) or {}) != uid or ref in cloud.requested_restores
+            if is_unmarked and ref == CLUSTER_REF:  # The name of a VM is always compared.
                 cloud.reused_without_protection |= ids
 
     def teardown(self) -> None:

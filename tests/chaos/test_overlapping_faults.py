@@ -1,7 +1,8 @@
 """Faults of VMs, hosts, the registry and the management cluster cost no VM when they overlap.
 
 Most faults last until the end of a random sequence, and hit one of few machines or pool members. The checks in
-`invariants.py` run after every reconcile. Once the faults have ended, the cluster must recover without a person.
+`invariants.py` run after every reconcile. Once the faults have ended, the cluster must recover. Only the
+questions in `questions.py` may need a person.
 """
 
 from __future__ import annotations
@@ -55,9 +56,8 @@ def migrate_and_power_off(fleet: Fleet, ref: ObjectRef) -> None:
     check(fleet, ref)
     checks = (run for uid, run in cloud.runs.items() if uid not in earlier and run.op == "refresh")
     # A check that finds nothing with a new key does not count.
-    is_missed = any(run.ref == POOL_REF and run.ended_at and run.report.get("found") for run in checks)
+    is_missed = any(run.ref == POOL_REF and run.ended_at and run.found_ids for run in checks)
     if is_missed and not fleet.run(OUTLIVE_SECONDS + JOB_SECONDS, until=is_down):
-        cloud.outlived.update(servers(fleet, ref))
         power_off(fleet, ref)
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
-from tests.chaos.cloud import CLUSTER_REF, NAME_IN_DOUBT, POOL_REF, ObjectRef
+from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
 from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, WITH_MACS, Fleet
 from tests.chaos.fleet_events import BACKOFF_SECONDS, check, delete_cluster, play, reuse_id_at_once, scale_up
 from tests.chaos.fleet_faults import FAULTS, end_faults, move_while_off, power_off, power_on, resize_pool
@@ -232,20 +232,9 @@ def test_deletion_of_a_pool_ends_after_a_new_name_and_a_first_miss(module_env: C
 FAULTS_WITH_SERIALS = [*FAULTS, *[reuse_id_at_once, rename_with_new_interface] * 3]
 
 
-def end_doubts_about_serials(fleet: Fleet) -> None:
-    """Play the user for whom a Job waits if no Node can show whose VM has another name and MAC address."""
-    cloud = fleet.env.cloud
+def assert_no_other_vm_is_adopted(fleet: Fleet) -> None:
     for ref in fleet.refs:
-        names = stored_names(fleet, ref)
-        assert STRANGER not in names.values(), f"{ref.name} has adopted another VM"
-        if cloud.reused_before_a_miss & cloud.reused_ids & names.keys():
-            cloud.waits_for_person.add(NAME_IN_DOUBT)
-    cloud.reused_ids -= cloud.reused_before_a_miss
-    for server in cloud.new_interfaces.keys() & cloud.existing.keys():
-        # A member has no Node if its apply has failed and reported no provider ID.
-        machine = cloud.existing[server].machine
-        if machine not in cloud.nodes and cloud.new_names.pop(server, None):
-            cloud.waits_for_person.add(NAME_IN_DOUBT)
+        assert STRANGER not in stored_names(fleet, ref).values(), f"{ref.name} has adopted another VM"
 
 
 @pytest.mark.parametrize("seed", range(chaos_profile(4).max_examples))
@@ -253,7 +242,7 @@ def test_random_faults_cost_no_machine_with_a_mac(module_env: CheckedEnvironment
     fleet = Fleet(module_env, WITH_MACS, size=2)
     play(fleet, [*FAULTS_WITH_SERIALS, scale_up], seed)
     end_faults(fleet)
-    end_doubts_about_serials(fleet)
+    assert_no_other_vm_is_adopted(fleet)
     delete_cluster(fleet, within=3 * BACKOFF_SECONDS)
 
 
@@ -262,7 +251,7 @@ def test_random_faults_cost_no_pool_member_with_a_mac(module_env: CheckedEnviron
     fleet = Fleet(module_env, WITH_MACS, size=0, members=2)
     play(fleet, [*FAULTS_WITH_SERIALS, *[resize_pool] * 3], seed)
     end_faults(fleet)
-    end_doubts_about_serials(fleet)
+    assert_no_other_vm_is_adopted(fleet)
     fleet.wait_until_pool_is_complete(within=3 * BACKOFF_SECONDS)
     actions.delete(module_env, POOL_REF)
     delete_cluster(fleet, within=POOL_DELETION_SECONDS)

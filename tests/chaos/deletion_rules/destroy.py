@@ -193,11 +193,11 @@ def check_destroy_backoff_is_respected(env: CloudEnvironment, reconcile: Reconci
 def _last_failures(env: CloudEnvironment, reconcile: Reconcile, obj: Object) -> list[Run]:
     """Return the consecutive failed destroys, newest first, if the manager has been able to read the newest one.
 
-    A destroy that stopped before its plan does not count, because a witness for its key ends its backoff.
+    A destroy that stopped before its plan does not count, because a test of its key ends its backoff.
     """
     earlier = [run for run in facts.destroys_of(env, reconcile.ref, obj) if run not in reconcile.new_runs]
     failures = list(takewhile(lambda run: run.outcome in FAILURE_REASONS, reversed(earlier)))
-    if not failures or (failures[0].rejected_in and failures[0].verification.changed):
+    if not failures or (failures[0].rejected_in and failures[0].judgement.stop):
         return []
     is_last_run = obj.get("status", {}).get("lastRun", {}).get("job") == failures[0].name
     return failures if is_last_run or _has_job(env, failures[0]) else []
