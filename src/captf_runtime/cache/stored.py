@@ -190,7 +190,8 @@ def _labels(*pairs: tuple[str, str]) -> Mapping[str, str]:
     return MappingProxyType({_shared(key): _shared(value) for key, value in pairs})
 
 
-@lru_cache(256)
+# If one object has more owners than this, each of its events evicts and rebuilds all of them.
+@lru_cache(2048)
 def _owner(owner: _Owner) -> OwnerReference:
     version, kind, name, uid = map(_shared, (owner.api_version, owner.kind, owner.name, owner.uid))
     return OwnerReference(version, kind, name, uid, bool(owner.controller), bool(owner.block_owner_deletion))

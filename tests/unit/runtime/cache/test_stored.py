@@ -122,3 +122,11 @@ def test_stored_object_does_not_reference_its_page_and_is_not_gc_tracked() -> No
 def test_invalid_object_json_is_rejected(text: bytes) -> None:
     with pytest.raises((msgspec.MsgspecError, UnicodeDecodeError)):
         store_raw(text, FORM)
+
+
+def test_versions_of_an_object_with_a_thousand_owners_share_the_references() -> None:
+    owners = [{"apiVersion": "v1", "kind": "Set", "name": f"s{n}", "uid": f"u{n}"} for n in range(1000)]
+    data = json.dumps({"metadata": {"name": "a", "ownerReferences": owners}}).encode()
+    first = store_raw(data, FORM).header.owner_references
+    second = store_raw(data, FORM).header.owner_references
+    assert all(old is new for old, new in zip(first, second, strict=True))
