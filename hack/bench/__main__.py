@@ -22,7 +22,7 @@ from typing import TypeVar
 from captf_runtime import Client
 from captf_runtime.testing.programs import ProgramMissing
 from captf_runtime.testing.real_control_plane import RealControlPlane
-from hack.bench import commands, in_pod, preview, server, writes
+from hack.bench import commands, in_pod, scaling, server, writes
 from hack.bench.measurement import BenchmarkError, Measurement
 from hack.bench.peers.install import SOURCES, build_go_peers, install_python_peers, output
 
@@ -215,15 +215,19 @@ def benchmark_commands(rounds: int) -> list[Check]:
     return checks
 
 
-def benchmark_preview(rounds: int) -> list[Check]:
-    """Time the preview of `captf delete`, print the results, and check that it grows linearly."""
-    timings = preview.measure(rounds)
-    print("\nThe preview of a cluster's deletion:\n")
-    print("| Machines | Time (s) | CPU (s) |\n| ---: | ---: | ---: |")
-    for size, timing in timings.items():
-        print(f"| {size:,} | {timing.seconds:.2f} | {timing.cpu_seconds:.2f} |")
-    smaller, larger = (timings[size].seconds / size for size in preview.SIZES[-2:])
-    return [Check("preview's time per machine in a smaller cluster", larger, smaller, 1.0)]
+def benchmark_scaling(rounds: int) -> list[Check]:
+    """Time the commands that read many objects, print the results, and check that each grows at most linearly."""
+    results = scaling.measure(rounds)
+    sizes = " / ".join(f"{size:,}" for size in scaling.SIZES)
+    print(f"\n| Command, with {sizes} objects | Time (s) | CPU (s) |\n| --- | ---: | ---: |")
+    checks = []
+    for command, timings in results.items():
+        seconds = " / ".join(f"{timing.seconds:.2f}" for timing in timings)
+        cpu_seconds = " / ".join(f"{timing.cpu_seconds:.2f}" for timing in timings)
+        print(f"| `captf {command}` | {seconds} | {cpu_seconds} |")
+        *_, smaller, larger = (one.seconds / size for one, size in zip(timings, scaling.SIZES, strict=True))
+        checks.append(Check(f"time per object of `captf {command}` with fewer objects", larger, smaller, 1.0))
+    return checks
 
 
 def describe_machine() -> str:
@@ -252,7 +256,7 @@ def main(arguments: Sequence[str]) -> int:
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
     )
     option = parser.add_argument
-    option("--only", choices=("writes", "list", "commands", "preview"), help="run one of the benchmarks")
+    option("--only", choices=("writes", "list", "commands", "scaling"), help="run one of the benchmarks")
     option("--websites", type=_positive, default=2_000, help="custom resources in the write benchmark")
     option("--objects", type=_positive, default=10_000, help="Secrets in the list benchmark")
     option("--size", type=_positive, default=2048, help="bytes in each Secret")
@@ -270,15 +274,15 @@ def main(arguments: Sequence[str]) -> int:
     print(f"{datetime.now(UTC):%Y-%m-%d}, {describe_machine()}")
     checks: list[Check] = []
     try:
-        writers, readers = ([], []) if options.only in ("commands", "preview") else find_programs(options)
+        writers, readers = ([], []) if options.only in ("commands", "scaling") else find_programs(options)
         if options.only in (None, "writes"):
             checks += benchmark_writes(writers, options)
         if options.only in (None, "list"):
             checks += benchmark_list(readers, options)
         if options.only in (None, "commands"):
             checks += benchmark_commands(options.rounds)
-        if options.only in (None, "preview"):
-            checks += benchmark_preview(options.rounds)
+        if options.only in (None, "scaling"):
+            checks += benchmark_scaling(options.rounds)
     except (ProgramMissing, BenchmarkError) as error:
         report_progress(str(error))
         return 2
