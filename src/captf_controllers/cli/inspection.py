@@ -15,6 +15,7 @@ from typing import Literal, TypeVar
 from captf_controllers.api import labels, names
 from captf_controllers.capi.owners import Owners, find_owners
 from captf_controllers.cli.connection import Connection, permission
+from captf_controllers.cli.snapshot import Snapshot
 from captf_controllers.cli.target import Target
 from captf_controllers.deletion.cause import observe_deletion_cause
 from captf_controllers.deletion.facts import Facts, checked_state, gather_facts
@@ -48,9 +49,11 @@ class Inspection(Evidence):
     def of(cls, connection: Connection, target: Target) -> Inspection:
         return cls(connection, connection.get(target))
 
-    def __init__(self, connection: Connection, obj: Object) -> None:
+    def __init__(self, connection: Connection, obj: Object, snapshot: Snapshot | None = None) -> None:
+        """Read the related resources. The inspections of many objects should share a `snapshot`."""
         self.connection = connection
-        client, clock = connection.client, connection.clock
+        client = snapshot or connection.client
+        clock = connection.clock
         super().__init__(obj=obj, now=clock.now())
         self.client, self.subject, self.suffix = client, self.owner, self.owner.suffix
         #: The permissions that the user lacks, such as `list secrets in namespace team-a`.
@@ -90,7 +93,7 @@ class Inspection(Evidence):
         if active is not None:
             self.stranded_pod = find_stranded_pod(active.name, self.pods, self.now)
         self.lock = attempt(lambda: read_lock(client, owner))
-        attempt(lambda: observe_deletion_cause(client, client, self))
+        attempt(lambda: observe_deletion_cause(client, connection.client, self))
         with suppress(Forbidden):
             self.namespace_terminating = observer.is_namespace_terminating(client, namespace)
         #: The names of complete backups that do not match their digest. Checked only if the state is unreadable.

@@ -12,8 +12,8 @@ from captf_controllers.state.backups import BackupSet, fetch_backup
 from captf_controllers.state.descriptions import Description, Resources, managed_resources
 from captf_controllers.state.parsing import StateUnreadable
 from captf_controllers.state.reader import fetch_state
-from captf_runtime.client import Client
 from captf_runtime.client.errors import Forbidden, NotFound
+from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import format_time
 
 
@@ -48,7 +48,7 @@ def list_command(owner: Owner) -> str:
     return f"captf state list {owner.kind.lower()} {owner.name} -n {owner.namespace} -o wide"
 
 
-def of_state(client: Client, inspection: Inspection) -> Inventory:
+def of_state(client: Verbs, inspection: Inspection) -> Inventory:
     """Return the resources in the object's state or, if that is unreadable, in its newest readable backup."""
     reading = inspection.reading
     if reading is None:
@@ -65,7 +65,7 @@ def of_state(client: Client, inspection: Inspection) -> Inventory:
     return of_newest_backup(client, inspection.namespace, inspection.backups or ())
 
 
-def of_newest_backup(client: Client, namespace: str, backups: Iterable[BackupSet]) -> Inventory:
+def of_newest_backup(client: Verbs, namespace: str, backups: Iterable[BackupSet]) -> Inventory:
     """Return the resources in the first readable backup, for an object whose state is missing or unreadable."""
     for backup in backups:
         resources = of_backup(client, namespace, backup) if backup.complete else None
@@ -77,7 +77,7 @@ def of_newest_backup(client: Client, namespace: str, backups: Iterable[BackupSet
     return Inventory("no readable state or backup exists; check on your platform", known=False)
 
 
-def of_backup(client: Client, namespace: str, backup: BackupSet) -> Resources | None:
+def of_backup(client: Verbs, namespace: str, backup: BackupSet) -> Resources | None:
     """Return the resources in a backup, or None if the backup cannot be read."""
     try:
         return managed_resources(backup.name, fetch_backup(client, namespace, backup))

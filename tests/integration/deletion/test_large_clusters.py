@@ -105,13 +105,23 @@ def test_machines_are_listed_only_after_the_last_user_of_a_service_account(
     assert ("own" in [subject["name"] for subject in subjects]) == is_shared
 
 
-def test_rescue_inspects_each_object_once(captf: CommandLine, machine_case: Case) -> None:
+@pytest.mark.parametrize("further_machines", [0, 2])
+def test_rescue_sends_the_same_lists_for_any_number_of_objects(
+    captf: CommandLine, machine_case: Case, further_machines: int
+) -> None:
+    harness = machine_case.harness
     machine_case.provision()
+    for number in range(further_machines):
+        harness.add(MACHINE, f"further-{number}")
+        harness.provision(MACHINE, f"further-{number}")
     delete_namespace(machine_case)
-    machine_case.harness.forget_requests()
+    harness.forget_requests()
     assert captf.run("rescue", TEAM, "--to", OTHER, "--yes").code == 0
-    # Each inspection lists the Jobs of its object: here a machine and its cluster.
-    assert len(machine_case.harness.server.requests.select(verb="list", resource="jobs")) == 2
+    lists = [
+        len(harness.server.requests.select(verb="list", resource=resource))
+        for resource in ("jobs", "secrets", "terraformclusters")
+    ]
+    assert lists == [1, 11, 8]
 
 
 def test_inspection_without_a_cluster_lists_terraform_clusters_once(
