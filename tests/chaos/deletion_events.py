@@ -7,16 +7,27 @@ from contextlib import suppress
 
 from tests.chaos import actions
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
-from tests.chaos.cloud import CLUSTER_REF, ObjectRef
+from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
+from tests.chaos.cloud_environment import kind_of
 from tests.chaos.deletion_rules.cleanup import RUNNER, check_sweep
 from tests.chaos.invariants import REJECTING_WEBHOOK
 from tests.support.environment import IMAGE, TEAM
 
 from captf_controllers.api import labels, names
-from captf_controllers.api.kinds import TERRAFORM_MACHINE_TEMPLATE
+from captf_controllers.api.annotations import ALLOW_DELETION, DELETION_PROTECTION
+from captf_controllers.api.kinds import CLUSTER, MACHINE_POOL, TERRAFORM_MACHINE_TEMPLATE
 from captf_controllers.rbac.sweep import sweep_all
-from captf_runtime.client.errors import AlreadyExists, Forbidden, NotFound
-from captf_runtime.objects import LEASE, ROLE_BINDING, SECRET, SERVICE_ACCOUNT, format_time
+from captf_runtime.client.errors import AlreadyExists, Forbidden, Invalid, NotFound
+from captf_runtime.objects import (
+    LEASE,
+    ROLE_BINDING,
+    SECRET,
+    SERVICE_ACCOUNT,
+    Kind,
+    annotations_of,
+    format_time,
+    is_deleting,
+)
 from captf_runtime.testing import faults
 
 _ignore_rejection = suppress(AlreadyExists, Forbidden, NotFound)
@@ -72,6 +83,33 @@ def reject_next_job(env: CheckedEnvironment, ref: ObjectRef) -> None:
 def delete_runner_access(env: CheckedEnvironment, ref: ObjectRef) -> None:
     env.remove(SERVICE_ACCOUNT, RUNNER)
     env.remove(ROLE_BINDING, RUNNER)
+
+
+# Deletion protection
+
+
+def prune_protected_cluster(env: CheckedEnvironment, propagation: actions.Propagation) -> None:
+    """Protect the Cluster, check that no part of its manifest can be deleted, and end the protection."""
+
+    def is_guarded(kind: Kind, name: str) -> bool:
+        obj = env.peek(kind, name)
+        return obj is not None and not is_deleting(obj) and ALLOW_DELETION not in annotations_of(obj)
+
+    def protect(value: str | None) -> None:
+        env.client.patch(
+            CLUSTER, CLUSTER_REF.name, {"metadata": {"annotations": {DELETION_PROTECTION: value}}}, TEAM
+        )
+
+    if env.namespace_is_terminating() or not is_guarded(CLUSTER, CLUSTER_REF.name):
+        return
+    protect("true")
+    for owner, ref in ((CLUSTER, CLUSTER_REF), (MACHINE_POOL, POOL_REF)):
+        for kind in (owner, kind_of(ref)):
+            if is_guarded(owner, ref.name) and is_guarded(kind, ref.name):
+                with suppress(Invalid):
+                    env.client.delete(kind, ref.name, TEAM, propagation_policy=propagation)
+                assert is_guarded(kind, ref.name), f"the {kind.kind} of a protected Cluster was deleted"
+    protect(None)
 
 
 # The sweep

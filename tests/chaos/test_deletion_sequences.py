@@ -173,6 +173,11 @@ def test_random_deletions_follow_the_rules(module_env: CheckedEnvironment, seed:
     for ref in reversed(ALL_REFS):
         for _ in range(chance.randint(0, 2)):
             play(env, ref, OBSTACLES, chance)
+        if propagation := random.Random(f"{seed} prune {ref.name}").choice(
+            [None, "Background", "Foreground"]
+        ):
+            print("prune_protected_cluster", propagation)
+            deletion_events.prune_protected_cluster(env, propagation)
         if early:
             early(env, ALL_REFS[0])
             reconcile(env, ALL_REFS[0])
