@@ -49,7 +49,9 @@ class _Instrumenter(ast.NodeTransformer):
     def visit_Module(self, node: _Scope) -> ast.AST:
         self._scopes.append(node)
         self.generic_visit(node)
-        if isinstance(node, ast.FunctionDef) and any(map(_is_documented_as_pure, self._scopes)):
+        # A pure function is called again with each mutant. For a constructor, that would change the object.
+        is_repeatable = isinstance(node, ast.FunctionDef) and node.name != "__init__"
+        if is_repeatable and any(map(_is_documented_as_pure, self._scopes)):
             node.decorator_list.append(ast.Attribute(ast.Name(SWITCH, ast.Load()), "pure", ast.Load()))
         self._scopes.pop()
         return node
@@ -78,6 +80,9 @@ class _Instrumenter(ast.NodeTransformer):
     def _switch_test(self, test: ast.expr, *, replacement: bool) -> ast.expr:
         # A test that notices a disabled operand of `a or b` also notices that the whole is always False.
         if isinstance(test, ast.BoolOp) and _neutral_value(test) == replacement:
+            return test
+        # The default in `old or {}` is false already, so its mutant would change nothing.
+        if not replacement and ast.unparse(test) in ("{}", "[]", "()", "''"):
             return test
         return self._switch(test, replacement)
 

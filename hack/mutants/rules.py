@@ -32,12 +32,14 @@ RULES = {
             "runner/plan/ended_vms.py",
             "runner/plan/members.py",
             "runner/plan/second_plan.py",
+            "runner/plan/triggers.py",
         ),
         (
             "unit/runner/test_apply_guard.py",
             "unit/runner/test_ended_vms.py",
             "unit/runner/test_members.py",
             "unit/runner/test_second_plan.py",
+            "unit/runner/test_triggers.py",
         ),
     ),
     "verification": Rule(
@@ -61,6 +63,16 @@ RULES = {
             "unit/reconcile/test_remediation.py",
             "unit/pool/test_moved_members.py",
         ),
+    ),
+    "guards": Rule(
+        (
+            "webhooks/autoscaler.py",
+            "webhooks/control_plane.py",
+            "webhooks/deletion.py",
+            "webhooks/orphaning.py",
+            "webhooks/protection.py",
+        ),
+        ("unit/webhooks/test_autoscaler_guard.py", "unit/webhooks/test_deletion_guards.py"),
     ),
     "move": Rule(
         ("reconcile/move.py", "capi/terminating_machines.py"),

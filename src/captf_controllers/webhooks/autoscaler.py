@@ -48,7 +48,7 @@ def check_group(kind: Kind, client: Verbs, new: Object, old: Object | None) -> l
     """Check a MachineDeployment or a MachinePool."""
     if _is_exempt(new, old) or not is_exposed_to_autoscaler(new):
         return []
-    was_exposed = old is not None and is_exposed_to_autoscaler(old)
+    was_exposed = is_exposed_to_autoscaler(old or {})
     if was_exposed and _infrastructure_name(old or {}) == _infrastructure_name(new):
         return []
     if old is None and _is_copy(client, new):

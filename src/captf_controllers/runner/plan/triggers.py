@@ -54,11 +54,11 @@ class TriggerGraph:
         self._triggers = triggers
         self._changes = [one for one in plan.resources if one.is_managed and not one.deposed]
         #: The instances under their own address, and under the address of their resource.
-        self._instances: dict[str, list[Change]] = defaultdict(list)
+        self._instances: dict[str, list[Change]] = {}
         for change in self._changes if triggers else ():
             module, block, _ = _split(change.name)
             for address in {change.name, module + block}:
-                self._instances[address].append(change)
+                self._instances.setdefault(address, []).append(change)
 
     def needed_by_creations(self) -> set[str]:
         """Return the instances that are triggers of a resource which the plan creates, or triggers of these."""
@@ -73,22 +73,12 @@ class TriggerGraph:
     def unplannable(self, omitted: Collection[str]) -> list[Change]:
         """Return the changes that must be left out too, because all instances of one of their triggers are."""
         left_out = set(omitted)
+        remaining = {change.name: change for change in self._planned(omitted) if not change.imported}
         found: list[Change] = []
-        while True:
-            absent = {
-                address
-                for address, instances in self._instances.items()
-                if all(one.name in left_out for one in instances)
-            }
-            more = [
-                change
-                for change in self._planned(left_out)
-                if not change.imported and any(address in absent for address, _ in self._named_by(change))
-            ]
-            if not more:
-                return found
-            found += more
-            left_out.update(change.name for change in more)
+        while names := self._lacking_a_trigger(remaining.values(), left_out):
+            found += map(remaining.pop, names)
+            left_out.update(names)
+        return found
 
     def unchanged_triggers(self, omitted: Collection[str]) -> list[str]:
         """Return the addresses of the unchanged instances that a plan without the omitted changes needs."""
@@ -100,10 +90,19 @@ class TriggerGraph:
                 seen.add((address, needs_all))
                 instances = [one for one in self._instances[address] if one.name not in omitted]
                 if needs_all or all(one.noop for one in instances):
-                    needed = [one for one in instances if one.noop and one.name not in found]
+                    needed = [one for one in instances if one.noop]
                     found.update(one.name for one in needed)
                     pending += needed
         return sorted(found)
+
+    def _lacking_a_trigger(self, changes: Iterable[Change], left_out: Collection[str]) -> list[str]:
+        """Return the names of the changes that have a trigger whose instances are all left out."""
+        absent = {
+            address
+            for address, instances in self._instances.items()
+            if all(one.name in left_out for one in instances)
+        }
+        return [one.name for one in changes if any(address in absent for address, _ in self._named_by(one))]
 
     def _planned(self, omitted: Collection[str]) -> Iterator[Change]:
         """Yield the remaining changes for which Terraform evaluates the triggers."""
