@@ -142,7 +142,7 @@ def test_override_repetition_and_move_are_exempt(
         lambda site: site.api.put(NAMESPACE, merge(DELETING, {"metadata": {"name": TEAM}})),
     ],
 )
-def test_deletion_continues_that_of_its_cluster_owner_or_namespace(
+def test_deletion_after_a_deleted_cluster_owner_or_namespace_is_a_continuation(
     site: Site, event: Callable[[Site], object]
 ) -> None:
     site.machine("web", owned_by(site.put(MACHINE_SET, "set")))
