@@ -16,8 +16,9 @@ from captf_controllers.jobs import result
 from captf_controllers.ledger import access, corrections
 from captf_controllers.runner.operations import commands
 from captf_controllers.runner.plan import attribute_diff, plan_diff, summary
+from captf_controllers.runner.protocol.result import MAX_MESSAGE_BYTES, MAX_REPORT_BYTES
 from captf_controllers.runner.report import attachments
-from captf_controllers.runner.sidecar import records, server
+from captf_controllers.runner.sidecar import client, records, server
 from captf_controllers.runner.state import restoration
 from captf_controllers.runner.terraform import declarations, lines
 from captf_controllers.state import parsing, pushed
@@ -177,6 +178,16 @@ _JOBS: Final = (
         "The diff is shortened.",
     ),
     ("Line of Terraform's `-json` output", size(lines.MAX_MESSAGE_BYTES), "The line is left out of the log."),
+    (
+        "Result of a Job",
+        f"{size(MAX_MESSAGE_BYTES)} in its pod, or else {size(MAX_REPORT_BYTES)} in a Secret",
+        "The Job counts as one without a result.",
+    ),
+    (
+        "Addresses of the resources that one Job forgets",
+        size(client.MAX_FORGOTTEN_BYTES),
+        "The note names all instances of their blocks. If the blocks exceed it too, the Job changes nothing.",
+    ),
     ("Saved log of a failed run", size(lines.Tail().limit), "The beginning is dropped."),
     (
         "Debug log of `spec.jobs.logLevel`",

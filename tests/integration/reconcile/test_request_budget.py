@@ -69,6 +69,7 @@ DESTROY_END = [
     "delete secrets",
     "delete leases",
     "list secrets",  # The destroy must have emptied the state.
+    "list secrets",  # The notes, for the record of the deletion.
     *["delete secrets", "patch secrets"] * 3,  # The state and both inputs have a finalizer.
     "delete leases",  # The state lock.
     "list secrets",  # The backups.
@@ -78,8 +79,8 @@ DESTROY_END = [
 ]
 
 
-def test_deletion_of_a_machine_makes_thirty_five_requests(machine_case: Case) -> None:
-    """With the webhook's read of the Machine and four events, the total is 40."""
+def test_deletion_of_a_machine_makes_thirty_six_requests(machine_case: Case) -> None:
+    """With the webhook's read of the Machine and four events, the total is 41."""
     case = machine_case
     case.provision()
     case.harness.create(LEASE, {"metadata": {"name": names.state_lock_lease(case.suffix)}}, TEAM)

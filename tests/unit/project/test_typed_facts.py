@@ -60,15 +60,10 @@ READ_OTHER_PROGRAMS = (
     "capi/node_health.py:is_machine_drained",  # Cluster API
     "jobs/pull_errors.py",  # The container runtime
     "jobs/result.py:is_from_wrong_runner",  # The runner of another release
-    "jobs/summaries.py:_destroy_cause",  # Terraform and its providers
     "status/rejections.py",  # The API server and webhooks
 )
 #: Decisions that still parse CAPTF's own text. Remove an entry when its fact has a field, and add none.
-TO_BE_TYPED = (
-    "advice/ended_vms.py:tainted_vms",
-    "approvals/changes.py:plans_with_replaced_credentials",
-    "pool/member_facts.py:errors",
-)
+TO_BE_TYPED = ("approvals/changes.py:plans_with_replaced_credentials",)
 
 CONDITION_READERS = {"stored_observations", "conditions_with_facts", "recorded_conditions"}
 TEXT = re.compile(

@@ -27,6 +27,7 @@ from captf_controllers.runner.protocol.result import (
     encode_usage_error,
     send_result,
 )
+from captf_controllers.runner.protocol.verification import VerificationReport
 from captf_controllers.runner.report.document import Failure, write_message
 
 HASH = "p2:" + "a" * 64
@@ -38,7 +39,7 @@ LARGE = Result(
     Changes(add=1, imported=2),
     Drift(True, update=10, resources=ADDRESSES),
     PlanSummary(HASH, replace=50, resources=("p" * 100,) * 50, vms=ADDRESSES[:1], tainted_vms=ADDRESSES[:1]),
-    {"credentials": "ab", "notFound": "vm.a"},
+    VerificationReport(credentials="ab", not_found="vm.a"),
     forgotten=ADDRESSES[:2],
     failed_creations=ADDRESSES[:2],
     unsaved_state="connection refused",

@@ -30,7 +30,7 @@ class UsageError(Exception):
     """The runner's command line or its environment is invalid. The message names the invalid part."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, repr=False)
 class Request:
     """The operation that a Job runs, and its settings. Durations are in seconds.
 

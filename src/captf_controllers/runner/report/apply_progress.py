@@ -60,7 +60,7 @@ class RecordMismatchError(Exception):
     """
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class Progress:
     """Tracks which resources an apply Job is creating, so that they are known even if the pod is killed.
 

@@ -57,7 +57,7 @@ def path_of(api: str, namespace: str, *resource: str) -> str:
     return "/".join([api, "namespaces", *(quote(part, safe="") for part in (namespace, *resource))])
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class ServiceAccount:
     """The address of the API server and the pod's credentials. Create it with `of`."""
 

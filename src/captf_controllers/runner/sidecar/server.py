@@ -52,7 +52,7 @@ class Endpoint(NamedTuple):
 Endpoints = dict[tuple[str, str], Endpoint]
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, eq=False, repr=False)
 class _Service:
     """The values that all requests share."""
 

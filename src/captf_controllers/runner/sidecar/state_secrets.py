@@ -20,7 +20,7 @@ _TIMEOUT = 30.0
 _SECRET = {"apiVersion": "v1", "kind": "Secret"}
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True, eq=False, repr=False)
 class StateSecrets:
     """The Secrets of one state. Methods that send requests raise `ApiError` if one fails."""
 

@@ -46,7 +46,7 @@ class _Version(NamedTuple):
         return cls(str(state.get("lineage", "")), serial, digest)
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class StateStore:
     """Reads and writes the state of one Job. Every method raises `ApiError`.
 

@@ -10,7 +10,7 @@ OMITTED_LINE = "(a line that is too long was left out)"
 MAX_MESSAGE_BYTES = 16 << 20
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class LineSplitter:
     """Splits a byte stream into lines and passes each one, without its line ending, to `on_line`.
 
@@ -37,7 +37,7 @@ class LineSplitter:
             self.feed(b"\n")
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class Tail:
     """Keeps the last `limit` bytes of a stream."""
 

@@ -35,7 +35,7 @@ _EXEC_ERRORS = ("ENOEXEC", "EACCES", "ENOENT", "EPERM", "ELIBBAD", "EBADARCH")
 _EPHEMERAL_BUG = "OpenTofu generated planned resource changes in a refresh-only plan"
 
 
-@dataclass(slots=True)
+@dataclass(eq=False, repr=False)
 class Runtime:
     """Runs the Terraform or OpenTofu commands of one Job.
 
