@@ -125,6 +125,8 @@ class Evidence:
     dependents: tuple[Dependent, ...] | None = None
     #: The name of a destroy Job that succeeded on a different state than the one it was started for.
     ineffective_destroy: str = ""
+    #: Whether `ineffective_destroy` has been determined. A reconcile ends before that during a pause, for example.
+    is_destroy_checked: bool = False
     #: None if the state is missing, unreadable or not read yet.
     state: State | None = None
     #: The UID of an earlier object with the same name, if the Secrets were retained by that object.

@@ -305,6 +305,15 @@ def test_deletion_is_held_if_the_destroy_ran_on_a_different_state(case: Case) ->
     )
 
 
+def test_deletion_is_also_held_if_that_destroy_job_is_deleted_during_a_pause(case: Case) -> None:
+    ineffective_destroy(case)
+    do.pause(case)
+    case.reconcile()
+    run_steps(case, do.delete_all_jobs, do.unpause)
+    case.reconcile()
+    run_steps(case, reconcile.requeues(delays.POLL, "StateLost"))
+
+
 # Each reason
 
 

@@ -64,8 +64,8 @@ def deletion_status(results: Results) -> DeletionStatus | None:
 def _last_destroy(results: Results, recorded: DestroyResult | None) -> DestroyResult | None:
     """Return the result of the last destroy Job that was not interrupted.
 
-    A successful Job can turn out to have run on another state. That failure stays, also in a reconcile that does not
-    read the state.
+    A successful Job can turn out to have run on another state, so its success is recorded only after a read of the
+    state. That failure stays, also in a reconcile that does not read the state.
     """
     if not results.finished.recorded:
         return recorded
@@ -85,9 +85,9 @@ def _last_destroy(results: Results, recorded: DestroyResult | None) -> DestroyRe
     # A new Job can have the name of one that was deleted.
     if recorded is not None and recorded.job == newest.name and (newest.is_reread or not newest.is_new):
         return recorded
-    if results.destroy_succeeded:
+    if results.destroy_succeeded and results.is_destroy_checked:
         return DestroyResult(outcome="Succeeded", job=newest.name)
-    # The Jobs show no success, so another destroy follows. Its result replaces the recorded one.
+    # The recorded result is outdated, and the newest Job is no verified success.
     return None
 
 
