@@ -51,6 +51,7 @@ READ_OTHER_OBJECTS = (
 FORMAT_MESSAGES = (
     "advice/classification.py:_with_rejection",
     "advice/classification.py:classify_machine",
+    "capi/machine_problems.py:deletion_progress",
     "capi/node_health.py:waiting_for_drain",
     "reconcile/report/conditions.py",
     "status/conditions.py:_bullet",
@@ -62,8 +63,6 @@ READ_OTHER_PROGRAMS = (
     "jobs/result.py:is_from_wrong_runner",  # The runner of another release
     "status/rejections.py",  # The API server and webhooks
 )
-#: Decisions that still parse CAPTF's own text. Remove an entry when its fact has a field, and add none.
-TO_BE_TYPED = ("approvals/changes.py:plans_with_replaced_credentials",)
 
 CONDITION_READERS = {"stored_observations", "conditions_with_facts", "recorded_conditions"}
 TEXT = re.compile(
@@ -145,7 +144,7 @@ def test_no_decision_reads_a_condition_of_its_own_object() -> None:
 
 
 def test_no_decision_parses_a_message() -> None:
-    assert list(violations(parses_message, (*FORMAT_MESSAGES, *READ_OTHER_PROGRAMS, *TO_BE_TYPED))) == []
+    assert list(violations(parses_message, (*FORMAT_MESSAGES, *READ_OTHER_PROGRAMS))) == []
 
 
 def test_only_the_deletion_decision_starts_a_cleanup() -> None:
