@@ -31,7 +31,7 @@ from hack.mock_aws import mock_aws
 
 #: The most CPU time of a machine's first apply and of a drift check that finds nothing, relative to the bare commands.
 #: They also hold on a CPU with SHA instructions, where a Job saves less.
-LIMITS = {"apply": 1.05, "drift": 0.75}
+LIMITS = {"apply": 1.05, "drift": 0.65}
 #: The most peak memory of all the processes of such a drift check, relative to the bare commands. A Job also has
 #: the runner and its sidecar.
 MEMORY_LIMIT = 1.15
