@@ -111,6 +111,28 @@ def test_stopped_worker_is_replaced_unless_it_has_a_data_disk(real: RealCluster,
 
 
 @pytest.mark.on_request
+@pytest.mark.parametrize("is_rotated", [False, True], ids=["same credentials", "just after a rotation"])
+def test_removed_worker_is_replaced_without_a_person(
+    real: RealCluster, report: Report, is_rotated: bool
+) -> None:
+    (worker,) = real.nodes(WORKERS)
+    others = real.nodes() - {worker}
+    if is_rotated:
+        report("the credentials change")
+        real.patch(f"secret/{real.name}-credentials", {"stringData": {"ROTATED": "yes"}})
+
+    report(f"docker rm --force {worker}")
+    removed = time.monotonic()
+    docker("rm", "--force", "--volumes", worker)
+    real.management.until("the worker's Machine is deleted", lambda: worker not in real.nodes())
+    real.until_running(WORKERS, 1)
+    report(f"the worker was replaced after {time.monotonic() - removed:.0f} s")
+
+    assert real.node_containers() == real.nodes() == others | real.nodes(WORKERS)
+    assert worker in real.captf("state", "not-found")
+
+
+@pytest.mark.on_request
 def test_workers_and_pool_members_join(real: RealCluster, report: Report) -> None:
     report("a second worker, and a MachinePool with one member")
     real.kubectl("scale", f"machinedeployment/{real.name}-workers", "--replicas=2")
