@@ -86,6 +86,8 @@ def restore(env: CheckedEnvironment, file: BackupFile) -> None:
 
 def reuse_ids(env: CheckedEnvironment, ref: ObjectRef) -> set[str]:
     """Give another customer the IDs of the deleted resources that the object's state lists, and return them."""
+    if env.cloud.modules[ref].server_type == "hcloud_server":
+        return set()  # Hetzner Cloud never reuses an ID.
     deleted = set(env.state_of(ref).ids or ()) - env.cloud.existing.keys()
     env.cloud.reused_ids |= deleted
     return deleted

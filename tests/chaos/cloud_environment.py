@@ -34,6 +34,7 @@ from captf_controllers.api.labels import CLUSTER_NAME, OP, OWNER_KIND, OWNER_NAM
 from captf_controllers.controllers.watches import DependencyIndex
 from captf_controllers.json_paths import at
 from captf_controllers.reconcile.environment import Environment
+from captf_controllers.runner.protocol.verification import StopCause
 from captf_controllers.state.protection import discard
 from captf_runtime.client.errors import NotFound
 from captf_runtime.objects import (
@@ -355,6 +356,11 @@ class CloudEnvironment(Harness):
     def run_of(self, job: Object) -> Run:
         self.record_new_jobs()
         return self.cloud.runs[uid_of(job)]
+
+    def last_stop(self, ref: ObjectRef) -> StopCause | None:
+        """Return why the newest finished Job of an object, or of a member's pool, has stopped, or None."""
+        ended = [run for run in self.cloud.runs.values() if run.ref == ref.workload and run.ended_at]
+        return ended[-1].judgement.report.stop
 
     def provision(self, kind: str, name: str) -> None:
         self.settle(kind, name)

@@ -26,6 +26,7 @@ from tests.support.environment import IDENTITY, OPERATOR, TEAM
 from captf_controllers.api import labels, names
 from captf_controllers.api.kinds import MACHINE, OWNER_KINDS, TERRAFORM_MACHINE_POOL_MACHINE
 from captf_controllers.jobs.views import view_job
+from captf_controllers.runner.protocol.verification import StopCause
 from captf_runtime.objects import (
     JOB,
     POD,
@@ -148,6 +149,9 @@ class Fleet:
 
     def is_ready(self, ref: ObjectRef) -> bool:
         return self.env.status_and_reason(*ref, "Ready").startswith("True")
+
+    def last_stop(self, ref: ObjectRef) -> StopCause | None:
+        return self.env.last_stop(ref)
 
     # Cluster API
 

@@ -18,6 +18,7 @@ from tests.chaos.starting_points import StartingPoint
 from tests.chaos.state_machine import PROFILE, ManagementCluster, run_sequence
 
 from captf_controllers.api import ledger_keys
+from captf_controllers.runner.protocol.verification import StopCause
 from captf_runtime.objects import annotations_of, is_deleting, uid_of
 
 
@@ -40,7 +41,7 @@ def test_repeated_deletion_spares_the_vm_that_got_the_id(fleet: Fleet) -> None:
     backup_file.restore(fleet.env, file)
     assert backup_file.reuse_ids(fleet.env, ref)
     fleet.run(180)
-    assert "under its stored name" in fleet.env.condition(*ref, "ApplyJobSucceeded")["message"]
+    assert fleet.last_stop(ref) == StopCause.RENAMED
     actions.confirm_destroy(fleet.env, ref, allow_missing=True)
     fleet.wait_until_destroyed(ref)
 
@@ -62,20 +63,21 @@ def test_machine_keeps_its_health_and_reports_the_vm_that_got_its_id(fleet: Flee
     assert backup_file.reuse_ids(fleet.env, ref)
     fleet.run(720)
     assert health(fleet, ref) == "True/Healthy"
-    assert "under its stored name" in fleet.env.condition(*ref, "DriftJobSucceeded")["message"]
+    assert fleet.last_stop(ref) == StopCause.RENAMED
 
 
-def test_ready_node_vouches_for_a_vm_that_was_renamed_since_the_backup(fleet: Fleet) -> None:
+def test_vm_that_was_renamed_since_the_backup_is_kept_until_it_has_its_name_again(fleet: Fleet) -> None:
     ref, _ = fleet.machines
     file, cloud = take(fleet), fleet.env.cloud
     cloud.new_names = dict.fromkeys(cloud.tracked(ref, "server"), "renamed")
     backup_file.restore(fleet.env, file)
     actions.request_run(fleet.env, ref, "refresh", "1")
-    fleet.wait_for("a check has run", lambda: not is_marked(fleet, ref), within=900)
+    assert not fleet.run(900, until=lambda: not is_marked(fleet, ref))
     assert fleet.is_ready(ref)
-    assert ledger_keys.MISSING_RESOURCES not in annotations_of(fleet.env.get(*ref))
+    cloud.new_names.clear()
+    fleet.wait_for("a check finds the VM", lambda: not is_marked(fleet, ref), within=900)
     fleet.delete_machine(ref)
-    fleet.wait_until_destroyed(ref)
+    fleet.wait_until_destroyed(ref, within=JOB_SECONDS + 5)
 
 
 @pytest.fixture
@@ -110,16 +112,15 @@ def test_miss_from_before_the_backup_does_not_count_as_the_first_of_two_checks(p
     assert pool.members == members
 
 
-def test_check_time_in_a_restored_state_does_not_count_as_a_second_check(pool: Fleet) -> None:
+def test_second_check_from_before_the_backup_does_not_count(pool: Fleet) -> None:
     env, members = pool.env, pool.members
     miss_member(pool, members[0], 900)
     pool.run(5)
-    env.advance(300)  # Only a late check stores its time.
-    pool.wait_for("a late check starts", lambda: env.unfinished_jobs(POOL_REF), 60)
+    env.advance(300)
+    pool.wait_for("the second check starts", lambda: env.unfinished_jobs(POOL_REF), 60)
     env.advance(JOB_SECONDS)
     # The backup comes before the next reconcile, which would replace the member.
     env.runner.finish(*env.unfinished_jobs(POOL_REF))
-    assert env.state_of(POOL_REF).document["outputs"]["captf_missing"]["value"]["checked"]
     backup_file.restore(env, take(pool))
     env.cloud.api_down = True
     assert not pool.run(300, until=lambda: pool.members != members)
