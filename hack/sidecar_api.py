@@ -36,6 +36,13 @@ def api_access(server: Front, folder: Path) -> dict[str, str]:
     }
 
 
+def store_state(server: FakeApiServer, file: Path) -> None:
+    """Create the state Secret of `STATE_FIELDS` from a file."""
+    metadata = {"name": _STATE, "labels": backend_labels(_SUFFIX), "finalizers": [STATE_PROTECTION]}
+    data = {"tfstate": base64.b64encode(gzip.compress(file.read_bytes())).decode()}
+    server.objects.create(SECRET, NAMESPACE, {"metadata": metadata, "data": data})
+
+
 @contextmanager
 def serve_state_file(file: Path) -> Iterator[dict[str, str]]:
     """Run an API server whose state Secret is loaded from `file`, if that exists, and is saved to it at the end.
@@ -44,9 +51,7 @@ def serve_state_file(file: Path) -> Iterator[dict[str, str]]:
     """
     with FakeApiServer(tls=True, controllers=False) as server, TemporaryDirectory() as account:
         if file.exists():
-            metadata = {"name": _STATE, "labels": backend_labels(_SUFFIX), "finalizers": [STATE_PROTECTION]}
-            data = {"tfstate": base64.b64encode(gzip.compress(file.read_bytes())).decode()}
-            server.objects.create(SECRET, NAMESPACE, {"metadata": metadata, "data": data})
+            store_state(server, file)
         yield api_access(server, Path(account))
         if secret := server.objects.get(SECRET, NAMESPACE, _STATE):
             file.write_bytes(gzip.decompress(base64.b64decode(secret["data"]["tfstate"])))

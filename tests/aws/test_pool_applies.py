@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import json
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,15 +12,15 @@ import boto3
 import pytest
 from hack.aws_provider import providers
 from hack.mock_aws import mock_aws
-from tests.system.module_image import EXAMPLES, ModuleImage
+from tests.system.managed_image import ManagedImage
+from tests.system.module_image import EXAMPLES
 
 from captf_controllers.runner.plan.ended_vms import Keep
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE, PodCredentials
 
 REGION = "eu-west-1"
 
 
-class AwsPool(ModuleImage):
+class AwsPool(ManagedImage):
     """The pool's module in the default network of the mock."""
 
     def __init__(self, folder: Path, environment: dict[str, str]) -> None:
@@ -51,10 +50,7 @@ class AwsPool(ModuleImage):
         """Apply with changed values, and return the provider IDs. The Job must neither stop nor leave anything out."""
         self.values |= values
         self.configure(**self.values)
-        credentials = PodCredentials({}, {}, (), {}).fingerprint("s")
-        request = {"salt": "s", "credentials": credentials, "keep": keep}
-        (self.config / REQUEST_FILE).write_text(json.dumps(request))
-        applied = self.run("apply", *([] if keep is Keep.NOTHING else [self.existing_state()]))
+        applied = self.job("apply", keep=keep)
         assert (applied.exit, applied.result["omitted"]) == (0, ""), applied.log
         return set(self.outputs()["provider_id_list"])
 

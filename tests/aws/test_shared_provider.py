@@ -8,10 +8,9 @@ from collections.abc import Iterator
 import pytest
 from hack.aws_provider import providers
 from hack.mock_aws import mock_aws
-from tests.system.module_image import ModuleImage
+from tests.system.managed_image import ManagedImage
 
 from captf_controllers.localenv.environment import find_runtime
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE, PodCredentials
 
 SHARING = "sharing one provider process"
 IRELAND = """
@@ -37,15 +36,14 @@ output "exports" { value = { regions = [data.aws_region.default.region, data.aws
 
 
 @pytest.fixture
-def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ModuleImage]:
+def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ManagedImage]:
     """A cluster module whose state has one configuration. The path is short enough for the provider's socket."""
-    image = ModuleImage(tmp_path_factory.mktemp("job"))
+    image = ManagedImage(tmp_path_factory.mktemp("job"))
     image.runtime.unlink()
     image.runtime.symlink_to(find_runtime())
     (image.directory / "providers").symlink_to(providers())
     (image.module / "ireland.tf").write_text(IRELAND)
-    credentials = PodCredentials({}, {}, (), {}).fingerprint("s")
-    (image.config / REQUEST_FILE).write_text(json.dumps({"salt": "s", "credentials": credentials}))
+    image.request["has_resources"] = True
     resource = {"module": "module.role", "mode": "data", "type": "aws_region", "name": "ireland"}
     resource |= {
         "provider": 'module.role.provider["registry.terraform.io/hashicorp/aws"]',
@@ -59,10 +57,10 @@ def image(tmp_path_factory: pytest.TempPathFactory) -> Iterator[ModuleImage]:
         yield image
 
 
-def test_second_alias_ends_the_sharing_and_keeps_its_region(image: ModuleImage) -> None:
+def test_second_alias_ends_the_sharing_and_keeps_its_region(image: ManagedImage) -> None:
     exports = image.module / "override.tf"
     exports.write_text('output "exports" { value = { regions = [data.aws_region.ireland.region] } }')
-    shared = image.run("refresh", image.existing_state())
+    shared = image.job("refresh")
     assert (shared.exit, image.outputs()["exports"]) == (0, {"regions": ["eu-west-1"]})
     assert SHARING in shared.log
     assert "starting the check again" not in shared.log
@@ -70,6 +68,6 @@ def test_second_alias_ends_the_sharing_and_keeps_its_region(image: ModuleImage) 
     # The state does not show the second configuration yet.
     (image.module / "ohio.tf").write_text(OHIO)
     exports.write_text(EXPORTS)
-    aliased = image.run("refresh", image.existing_state())
+    aliased = image.job("refresh")
     assert (aliased.exit, image.outputs()["exports"]) == (0, {"regions": ["eu-west-1", "us-east-2"]})
     assert SHARING not in aliased.log

@@ -60,7 +60,9 @@ def test_key_of_another_account_blocks_refresh_and_destroy(
             def is_blocked() -> bool:
                 conditions = client.get(TERRAFORM_CLUSTER, name, name)["status"]["conditions"]
                 message = next(item.get("message", "") for item in conditions if item["type"] == type_)
-                return "cannot find module.role.aws_vpc.main after a change of credentials" in message
+                return (
+                    "cannot find module.role.aws_vpc.main with credentials that no Job has tested" in message
+                )
 
             eventually(is_blocked, f"{type_} names the missing VPC", timeout=600)
 

@@ -8,10 +8,9 @@ from pathlib import Path
 from typing import Any
 
 from tests.support.fake_runtime import RunnerResult
-from tests.system.module_image import ModuleImage
+from tests.system.managed_image import ManagedImage
 from tests.system.places import SERVERS, Places, write_mirror
 
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_controllers.runner.redaction import credentials_directory
 
 A, B = (f'module.role.local_file.server["{name}"]' for name in "ab")
@@ -21,7 +20,7 @@ RETIRED_IMAGE = (
 )
 
 
-class AppliedModule(ModuleImage):
+class AppliedModule(ManagedImage):
     """A module that has created the servers `a` and `b` in the account `prod`, and a file on the Job's disk.
 
     With `original`, the state and the servers are copied from that module instead of being applied again.
@@ -44,16 +43,12 @@ class AppliedModule(ModuleImage):
         (self.module / "kubeconfig.tf").write_text(KUBECONFIG)
         (self.module / "extra.tf").write_text(extra)
         self.configure(servers=["a", "b"])
-        self.verified = ""
         self.use_key("prod:key-1")
         if original:
-            shutil.copy(original.state_file, self.state_file)
+            self.copy_state_of(original)
             shutil.copytree(original.cloud.folder, self.cloud.folder)
-            self.verified = original.verified
             return
-        applied = self.verify("apply", allowMissing=True)
-        assert applied.steps == [("init", 0), ("apply", 0)]
-        self.verified = applied.result["verification"]["credentials"]
+        assert self.job("apply").steps == [("init", 0), ("apply", 0)]
 
     def use_key(self, key: str) -> None:
         credentials_directory(self.config).mkdir(parents=True, exist_ok=True)
@@ -69,15 +64,10 @@ class AppliedModule(ModuleImage):
             for instance in resource["instances"]
         }
 
-    def verify(self, op: str, *flags: str, **request: Any) -> RunnerResult:
-        request = {"salt": "s", "credentials": self.verified, **request}
-        (self.config / REQUEST_FILE).write_text(json.dumps(request))
-        return self.run(op, *flags)
-
     def blocked(self, op: str, *flags: str, **request: Any) -> RunnerResult:
         """Run an operation that must stop without changing the state or the cloud."""
         before = self.state_file.read_bytes(), self.cloud.servers()
-        ran = self.verify(op, *flags, **request)
-        assert (ran.exit, ran.error["kind"], ran.result["verification"]["blocked"]) == (1, "blocked", True)
+        ran = self.job(op, *flags, **request)
+        assert (ran.exit, ran.error["kind"], bool(ran.result["verification"]["stop"])) == (1, "blocked", True)
         assert (self.state_file.read_bytes(), self.cloud.servers()) == before
         return ran

@@ -8,11 +8,11 @@ from typing import Any
 
 from tests.support.fake_runtime import RunnerResult
 from tests.system.hypervisor import PROVIDER, Hypervisor, write_mirror, write_runtime_without_tls
-from tests.system.module_image import ModuleImage, contract_inputs
+from tests.system.managed_image import ManagedImage
+from tests.system.module_image import contract_inputs
 
 from captf_controllers.contract import rendering
 from captf_controllers.contract.inputs import MEMBERS_INPUT
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 
 A, B, C, D = "pool-bbbbb", "pool-ccccc", "pool-ddddd", "pool-fffff"
 MARK = "203.0.113.1"
@@ -37,14 +37,14 @@ resource "hv_vm" "member" {
 """
 
 
-class PoolImage(ModuleImage):
+class PoolImage(ManagedImage):
     def __init__(self, folder: Path, binary: Path) -> None:
         super().__init__(folder, "machinepool", binary)
         self.hypervisor = Hypervisor(folder / "hypervisor")
         write_runtime_without_tls(self.runtime, binary)
         write_mirror(folder / "providers")
         self.write_module()
-        self.request: dict[str, Any] = {"salt": "s"}
+        self.request["member_prefix"] = "pool"
 
     def write_module(self, more: str = "", members: str = MEMBERS) -> None:
         (self.module / "vms.tf").write_text(PROVIDER + BASE + members + more)
@@ -61,14 +61,11 @@ class PoolImage(ModuleImage):
         variables = {"hypervisor": str(self.hypervisor.folder), **values}
         main = json.loads(rendering.render(self.role, inputs, variables).main)
         self.write_root(main | {"terraform": {"backend": self.backend}}, inputs | variables)
-        is_first = not self.state_file.exists()
-        request = {"allowMissing": True} if is_first else {"keep": keep}
-        (self.config / REQUEST_FILE).write_text(json.dumps(self.request | request))
-        if not is_first:
-            return self.run(op, self.existing_state(), *flags)
-        result = self.run(op, *flags)
-        self.request["credentials"] = result.result["verification"]["credentials"]
-        return result
+        return self.job(op, *flags, keep=keep if self.state_file.exists() else "")
+
+    def id_of(self, name: str) -> int:
+        (id_,) = (id_ for id_, one in self.hypervisor.vms().items() if one == name)
+        return id_
 
     def marked(self) -> set[str]:
         """Return the names of the VMs that `mark` has found. A replacement gets the same ID, but not the mark."""

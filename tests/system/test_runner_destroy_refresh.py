@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from typing import Any
 
 import pytest
-from tests.support.fake_runtime import RunnerResult
+from tests.system.managed_image import MACHINE
 from tests.system.vm_image import RETIRED_IMAGE, VmImage
 
 from captf_controllers.localenv.environment import find_runtime
-from captf_controllers.runner.plan.missing import resource_id
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_runtime.testing.programs import require
 
 VM = "module.role.vsphere_virtual_machine.node"
@@ -35,15 +32,8 @@ class Machine(VmImage):
         super().__init__(folder, binary)
         (self.module / "node.tf").write_text(NODE)
         self.configure(hypervisor=str(self.hypervisor.folder), names=[])
-        self.request: dict[str, Any] = {"salt": "s"}
-        self.request["credentials"] = self.job("apply", allowMissing=True).result["verification"][
-            "credentials"
-        ]
+        assert self.job("apply").exit == 0
         self.volume = self.hypervisor.attach_volume(100)
-
-    def job(self, op: str, **request: Any) -> RunnerResult:
-        (self.config / REQUEST_FILE).write_text(json.dumps(self.request | request))
-        return self.run(op)
 
     def retire_image(self) -> None:
         (self.module / "retired.tf").write_text(RETIRED_IMAGE)
@@ -85,30 +75,28 @@ def test_destroy_that_cannot_refresh_a_vm_waits_for_a_confirmation(machine: Mach
     assert machine.state_file.read_bytes() == state
     assert machine.volume.exists()
 
-    assert machine.job("destroy", allowMissing=True).exit == 0
+    assert machine.job("destroy", allow_missing=True).exit == 0
     assert machine.hypervisor.vms() == {}
 
 
 def test_destroy_needs_a_note_for_a_resource_that_it_cannot_refresh(machine: Machine) -> None:
     record = "module.role.hv_device.record"
     machine.hypervisor.edit(100, ips=[])
-    assert (
-        machine.job("destroy", noted=[]).error["tail"].startswith(f"cannot find {record} because the refresh")
-    )
-    outputs = json.loads(machine.state_file.read_text())["outputs"]
-    assert outputs["captf_missing"]["value"]["unread"] == [record]
+    assert machine.job("destroy").error["tail"].startswith(f"cannot find {record} because the refresh")
+    assert machine.listed().unread == (record,)
     assert 100 in machine.hypervisor.vms()
 
-    destroy = machine.job("destroy", noted=[resource_id(record)])
-    assert (destroy.exit, destroy.result["verification"]["unread"]) == (0, True)
+    destroy = machine.job("destroy")
+    assert (destroy.exit, destroy.result["verification"]["has_unread"]) == (0, True)
     assert machine.hypervisor.vms() == {}
 
 
 @pytest.mark.long
 def test_rejected_plan_forgets_no_vm_of_a_ready_node(machine: Machine) -> None:
     machine.hypervisor.inject("node", "hidden")
-    for _ in range(2):  # The second Job may drop a resource that the first one has listed as missing.
-        assert machine.job("destroy", ready=["node"], noted=[resource_id(VM)]).error["kind"] == "blocked"
+    for minutes in (0, 5):  # The second Job may drop a resource that the first one has listed as missing.
+        machine.wait(minutes)
+        assert machine.job("destroy", ready=[MACHINE]).error["kind"] == "blocked"
         assert '"vsphere_virtual_machine"' in machine.state_file.read_text()
     assert machine.hypervisor.vms()[100] == "node"
 
@@ -125,7 +113,7 @@ resource "hv_vm" "inner" {
   name     = "inner"
 }
 """)
-    assert machine.job("apply", allowMissing=True).exit == 0
+    assert machine.job("apply").exit == 0
     machine.hypervisor.edit(100, size=80)
     assert machine.job("destroy").exit == 0
     assert machine.hypervisor.vms() == {}

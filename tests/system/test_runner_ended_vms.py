@@ -12,7 +12,6 @@ import pytest
 from tests.system.pool_image import MEMBERS, A, B, C, D, PoolImage
 
 from captf_controllers.localenv.environment import find_runtime
-from captf_controllers.runner.plan.missing import resource_id
 from captf_controllers.runner.plan.summary import MISSING_OUTPUT
 from captf_runtime.testing.programs import require
 
@@ -97,6 +96,7 @@ def test_member_that_is_left_out_gets_its_new_address_in_the_state(image: PoolIm
 
 @pytest.mark.long
 def test_only_an_edit_updates_a_pool_without_machines_in_place(image: PoolImage) -> None:
+    del image.request["member_prefix"]
     assert image.apply([A]).exit == 0
     assert (image.apply([A], keep="existing", suffix="-new").exit, image.vms()) == (0, {A})
     assert (image.apply([A], keep="edited", suffix="-new").exit, image.vms()) == (0, {f"{A}-new"})
@@ -123,16 +123,13 @@ def test_approval_survives_a_token_and_covers_only_the_listed_resources(image: P
 @pytest.mark.long
 def test_first_miss_offers_no_plan_and_the_retry_removes_the_vanished_member(image: PoolImage) -> None:
     assert image.apply([A, B]).exit == 0
-    (vanished,) = (id_ for id_, name in image.hypervisor.vms().items() if name == B)
-    image.hypervisor.delete(vanished)
-    image.request["noted"] = []
-    for ready, is_listed in (([A], False), ([], True)):  # With a Ready Node, only a check may list the VM.
-        image.request["ready"] = ready
-        stopped = image.apply([A], suffix="-new")
-        assert ("for the first time" in stopped.error["tail"], stopped.result["plan"]) == (True, None)
-        assert (MISSING_OUTPUT in image.outputs()) == is_listed
+    image.hypervisor.delete(image.id_of(B))
+    image.request |= {"ready": [A], "in_use": [A]}
+    stopped = image.apply([A], suffix="-new")
+    assert (stopped.result["verification"]["stop"], stopped.result["plan"]) == ("missing", None)
+    assert image.missing() == [f'module.role.hv_vm.member["{B}"]']
 
-    image.request["noted"] = [resource_id(f'module.role.hv_vm.member["{B}"]')]
+    image.wait(minutes=3)
     assert (image.apply([A], suffix="-new").exit, image.vms()) == (0, {A})
     assert B not in image.state_file.read_text()
     assert MISSING_OUTPUT not in image.outputs()
@@ -143,15 +140,16 @@ def test_missing_vm_that_may_be_in_use_is_not_created_again(image: PoolImage) ->
     image.hypervisor.inject(A, "tainted")
     assert image.apply([A]).error["kind"] == "step"
     image.hypervisor.inject(A, None)
-    (vanished,) = (id_ for id_, name in image.hypervisor.vms().items() if name == A)
-    image.hypervisor.delete(vanished)
-    image.request["noted"] = [resource_id(f'module.role.hv_vm.member["{A}"]')]
-    assert "for the first time" in image.apply([A], keep="all").error["tail"]
-
-    stopped = image.apply([A], keep="all")
-    assert ("may be in use" in stopped.error["tail"], stopped.result["plan"]) == (True, None)
+    image.hypervisor.delete(image.id_of(A))
+    image.request["in_use"] = [A]
+    for minutes in (0, 60):
+        image.wait(minutes)
+        stopped = image.apply([A])
+        assert (stopped.result["verification"]["stop"], stopped.result["plan"]) == ("missing", None)
     assert image.vms() == set()
-    assert (image.apply([A], keep="").exit, image.vms()) == (0, {A})
+    image.request["in_use"] = []
+    assert (image.apply([A]).exit, image.vms()) == (0, {A})
+    assert MISSING_OUTPUT not in image.outputs()
 
 
 @pytest.mark.long

@@ -10,13 +10,13 @@ from typing import Any
 import pytest
 from tests.support.fake_runtime import RunnerResult
 from tests.support.state_secrets import SUFFIX, payload, state_secrets
+from tests.system.managed_image import ManagedImage
 from tests.system.module_image import BOOTSTRAP, KINDS, ModuleImage, contract_inputs, render
 from tests.system.places import write_mirror
 
 from captf_controllers.api.workspace import PublishedOutputs
 from captf_controllers.contract.outputs import OutputFacts, map_outputs
 from captf_controllers.contract.published import root_outputs
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_controllers.runner.protocol.result import EMPTY_PLAN_HASH
 from captf_controllers.state.parsing import classify
 from captf_runtime.testing.programs import require
@@ -210,20 +210,16 @@ def test_drift_check_is_one_plan_and_stores_a_change_of_the_health(tmp_path: Pat
 
 
 @pytest.mark.parametrize("runtime", ["default", "tofu"])
-def test_destroy_passes_a_failing_data_source_only_with_the_verified_values(
-    tmp_path: Path, runtime: str
-) -> None:
-    image = ModuleImage(tmp_path, "machine", require("tofu") if runtime == "tofu" else None)
+def test_destroy_passes_a_failing_data_source(tmp_path: Path, runtime: str) -> None:
+    image = ManagedImage(tmp_path, "machine", require("tofu") if runtime == "tofu" else None)
     record = write_lookup(image, "os-1")
     server = 'resource "terraform_data" "server" { input = data.terraform_remote_state.lookup.outputs.id }'
     (image.module / "server.tf").write_text(server)
-    image.run("apply")
+    image.job("apply")
     record.unlink()
-    (image.config / REQUEST_FILE).write_text(json.dumps({"changed": ["variables.region"]}))
-    held = image.run("destroy")
-    assert (held.steps[1], "captf.io/destroy-infrastructure" in held.error["tail"]) == (("plan", 1), True)
-    (image.config / REQUEST_FILE).unlink()
-    assert image.run("destroy").result["changes"]["destroy"] == 2
+    # No resource is in an account, so a change of the settings hides none.
+    destroyed = image.job("destroy", changed=["variables.region"])
+    assert (destroyed.steps[1], destroyed.result["changes"]["destroy"]) == (("plan", 1), 2)
 
 
 def test_primary_address_stays_first(tmp_path: Path) -> None:

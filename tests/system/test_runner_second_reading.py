@@ -6,9 +6,8 @@ import json
 from pathlib import Path
 
 import pytest
-from tests.system.module_image import ModuleImage
+from tests.system.managed_image import ManagedImage
 
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE, PodCredentials
 from captf_runtime.testing.programs import require
 
 ONE_READING = ["init", "plan", "show-json"]
@@ -20,7 +19,7 @@ CHECK = (
 ) % (READ % ("up", ""))
 
 
-class DriftingImage(ModuleImage):
+class DriftingImage(ManagedImage):
     """A machine whose server drifts when the file `size` changes, and whose data sources read the file `cloud`."""
 
     def create(self, module: str, interruptible: str = "false") -> None:
@@ -35,10 +34,7 @@ class DriftingImage(ModuleImage):
         (self.directory / "cloud").write_text(json.dumps({"version": 4, "outputs": outputs}))
 
     def check(self, *, drifted: bool, current: bool = True) -> list[str]:
-        credentials = PodCredentials({}, {}, (), {}).fingerprint("s")
-        request = {"salt": "s", "credentials": credentials, "outputsCurrent": current}
-        (self.config / REQUEST_FILE).write_text(json.dumps(request))
-        checked = self.run("drift", self.existing_state())
+        checked = self.job("drift", outputs_current=current)
         assert (checked.exit, checked.result["drift"]["detected"]) == (0, drifted)
         return [name for name, _ in checked.steps]
 

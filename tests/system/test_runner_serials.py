@@ -5,13 +5,12 @@ from __future__ import annotations
 import json
 import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 from tests.system.hypervisor import PROVIDER
-from tests.system.vm_image import VmImage, extend_request, plan_key, verifying_image
-
-from captf_controllers.runner.plan.missing import ALL_RESOURCES
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
+from tests.system.managed_image import MACHINE
+from tests.system.vm_image import VmImage, verifying_image
 
 VM = "module.role.proxmox_vm_qemu.this"
 MODULE = """
@@ -32,17 +31,14 @@ def image_in(folder: Path) -> VmImage:
 @pytest.fixture(scope="module")
 def applied(tmp_path_factory: pytest.TempPathFactory) -> VmImage:
     image = image_in(tmp_path_factory.mktemp("applied"))
-    extend_request(image, allowMissing=True)
-    credentials = image.run("apply").result["verification"]["credentials"]
-    extend_request(image, allowMissing=False, credentials=credentials)
+    assert image.job("apply").exit == 0
     return image
 
 
 @pytest.fixture
 def image(tmp_path: Path, applied: VmImage) -> VmImage:
     image = image_in(tmp_path)
-    shutil.copy(applied.state_file, image.state_file)
-    shutil.copy(applied.config / REQUEST_FILE, image.config)
+    image.copy_state_of(applied)
     shutil.copy(applied.hypervisor.folder / "100.vm", image.hypervisor.folder)
     return image
 
@@ -57,21 +53,19 @@ def stored_name(image: VmImage) -> str:
     return str(vm["instances"][0]["attributes"]["name"])
 
 
-def assert_stops_without_a_miss(image: VmImage, op: str) -> None:
-    state = image.state_file.read_bytes()
-    held = image.run(op, image.existing_state(), plan_key(image))
+def assert_stops_for_the_name(image: VmImage, op: str, **request: Any) -> None:
+    held = image.job(op, **request)
     assert '"web" is now "other"' in held.error["tail"]
-    assert not held.result["plan"]
-    assert held.result["verification"]["blocked"]
-    assert held.result["verification"].keys().isdisjoint({"notFound", "losses"})
-    assert (image.state_file.read_bytes(), image.hypervisor.vms()) == (state, {100: "other"})
+    assert (held.result["verification"]["stop"], held.result["plan"]) == ("renamed", None)
+    assert not any(entry.is_confirmed for entry in image.listed().entries)
+    assert (stored_name(image), image.hypervisor.vms()) == ("web", {100: "other"})
 
 
 @pytest.mark.long
 @pytest.mark.parametrize("op", ["refresh", "drift", "plan", "apply"])
 def test_another_name_and_uuid_stop_each_job(image: VmImage, op: str) -> None:
     change_name_and_uuid(image)
-    assert_stops_without_a_miss(image, op)
+    assert_stops_for_the_name(image, op)
 
 
 @pytest.mark.parametrize("can_refresh", [True, pytest.param(False, marks=pytest.mark.long)])
@@ -80,35 +74,33 @@ def test_destroy_spares_a_vm_with_another_name_and_uuid(image: VmImage, can_refr
     if not can_refresh:
         (image.module / "ip.tf").write_text('output "ip" { value = proxmox_vm_qemu.this.ips[0] }')
         image.hypervisor.edit(100, ips=[])
-    assert_stops_without_a_miss(image, "destroy")
-    extend_request(image, allowMissing=True)
-    destroyed = image.run("destroy", image.existing_state())
+    assert_stops_for_the_name(image, "destroy")
+    destroyed = image.job("destroy", allow_missing=True)
     assert (destroyed.exit, image.hypervisor.vms()) == (0, {100: "other"})
-    assert destroyed.result["verification"]["notFound"] == VM
+    assert destroyed.result["verification"]["not_found"] == VM
 
 
 def test_missed_vm_that_returns_with_its_uuid_and_another_name_is_destroyed(image: VmImage) -> None:
     image.hypervisor.inject("web", "denied")
-    assert image.run("refresh", image.existing_state()).exit == 0
-    assert image.outputs()["captf_missing"]["addresses"] == [VM]
+    assert (image.job("refresh").exit, image.missing()) == (0, [VM])
     image.hypervisor.inject("web", None)
     image.hypervisor.edit(100, name="restored")
-    assert (image.run("destroy", image.existing_state()).exit, image.hypervisor.vms()) == (0, {})
+    assert (image.job("destroy").exit, image.hypervisor.vms()) == (0, {})
 
 
 @pytest.mark.long
-def test_drift_check_stores_the_new_name_once_the_node_has_stayed_ready(image: VmImage) -> None:
+def test_ready_node_does_not_accept_another_name_and_uuid_but_the_old_name_ends_the_stop(
+    image: VmImage,
+) -> None:
     change_name_and_uuid(image)
-    extend_request(image, ready=["web"])
-    held = image.run("drift", image.existing_state())
-    assert "accepts the new name if the Node stays Ready" in held.error["tail"]
-    extend_request(image, losses={"nodeStayedReady": [ALL_RESOURCES]})
-    assert (image.run("drift", image.existing_state()).exit, stored_name(image)) == (0, "other")
+    assert_stops_for_the_name(image, "drift", ready=[MACHINE])
+    image.hypervisor.edit(100, name="web")
+    assert (image.job("drift", ready=[MACHINE]).exit, image.missing()) == (0, [])
 
 
 @pytest.mark.long
 def test_vm_that_is_renamed_after_a_drift_check_has_seen_its_new_uuid_is_destroyed(image: VmImage) -> None:
     change_name_and_uuid(image, "web")
-    assert image.run("drift", image.existing_state()).exit == 0
+    assert image.job("drift").exit == 0
     image.hypervisor.edit(100, name="other")
-    assert (image.run("destroy", image.existing_state()).exit, image.hypervisor.vms()) == (0, {})
+    assert (image.job("destroy").exit, image.hypervisor.vms()) == (0, {})

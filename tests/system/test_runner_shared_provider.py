@@ -15,14 +15,13 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from tests.support.fake_runtime import WITHOUT_SIGNALS, RunnerResult
+from tests.support.fake_runtime import WITHOUT_SIGNALS
 from tests.support.processes import is_alive
-from tests.system.module_image import ModuleImage
+from tests.system.managed_image import ManagedImage
 from tests.system.places import write_mirror
 
 from captf_controllers.localenv.environment import find_runtime, write_runtime
 from captf_controllers.runner.operations.shared_provider import MIN_PROVIDER_BYTES
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_controllers.runner.protocol.request import LOG_LEVEL_VARIABLE
 from captf_runtime.testing.programs import require
 from captf_runtime.testing.waiting import eventually
@@ -89,7 +88,7 @@ sys.exit(cli.main(sys.argv[1:]))
 """
 
 
-class LargeImage(ModuleImage):
+class LargeImage(ManagedImage):
     """A machine module with one server. Its runtime is the binary itself."""
 
     def __init__(self, folder: Path, binary: Path) -> None:
@@ -111,12 +110,6 @@ class LargeImage(ModuleImage):
         os.truncate(self.program, MIN_PROVIDER_BYTES)
         (self.module / "server.tf").write_text(MODULE)
 
-    def request(self, **members: object) -> None:
-        """Add to the manager's instructions."""
-        path = self.config / REQUEST_FILE
-        request = json.loads(path.read_text()) if path.exists() else {"salt": "s"}
-        path.write_text(json.dumps(request | members))
-
     def inject(self, fault: str) -> None:
         """Set the shell code that runs before a provider that the runner starts."""
         (self.directory / "fault").write_text(fault)
@@ -131,9 +124,6 @@ class LargeImage(ModuleImage):
         (self.module / "server.tf").write_text(
             MODULE.replace("required_providers {", required) + SMALL_PROVIDER
         )
-
-    def check(self, op: str = "drift") -> RunnerResult:
-        return self.run(op, self.existing_state())
 
     def started_by(self, starter: str) -> list[int]:
         lines = map(str.split, (self.directory / "starts").read_text().splitlines())
@@ -150,8 +140,7 @@ class LargeImage(ModuleImage):
 @pytest.fixture(scope="module")
 def applied(tmp_path_factory: pytest.TempPathFactory) -> LargeImage:
     image = LargeImage(tmp_path_factory.mktemp("applied"), find_runtime())
-    image.request(allowMissing=True)
-    image.request(allowMissing=False, credentials=image.run("apply").result["verification"]["credentials"])
+    assert image.job("apply").exit == 0
     return image
 
 
@@ -162,8 +151,7 @@ def image(
     # The path of the provider's socket is limited to about 100 bytes, which `tmp_path` can exceed.
     folder = tmp_path_factory.mktemp("job")
     image = LargeImage(folder, require("tofu") if getattr(request, "param", "") == "tofu" else find_runtime())
-    shutil.copy(applied.state_file, image.state_file)
-    shutil.copy(applied.config / REQUEST_FILE, image.config)
+    image.copy_state_of(applied)
     shutil.copytree(applied.directory / "cloud", folder / "cloud")
     return image
 
@@ -174,9 +162,9 @@ both_runtimes = pytest.mark.parametrize("image", ["default", "tofu"], indirect=T
 @both_runtimes
 def test_clean_check_starts_the_provider_once_and_discards_its_output(image: LargeImage) -> None:
     image.inject("(yes provider-secret | head -c 1000000 >&2; echo response >api) & mkfifo api")
-    checked = image.check()
+    checked = image.job("drift")
     assert (checked.exit, checked.steps) == (0, CLEAN)
-    assert checked.result["verification"]["witnessed"] == ["test/cloud"]
+    assert checked.result["verification"]["tested"] == ["test/cloud"]
     [pid] = image.started_by("runner")
     assert (is_alive(pid), image.started_by("terraform")) == (False, [])
     assert "provider-secret" not in checked.log
@@ -187,20 +175,20 @@ def test_refresh_stores_a_change_with_one_process_per_command(image: LargeImage)
     output = 'output "interruptible" { value = data.local_file.api.content == "changed" }'
     (image.module / "override.tf").write_text(output)
     image.inject("printf changed >api")
-    assert image.check("refresh").steps == [("init", 0), ("plan", 2), ("apply-refresh-only", 0)]
+    assert image.job("refresh").steps == [("init", 0), ("plan", 2), ("apply-refresh-only", 0)]
     assert image.outputs()["interruptible"] is True
     assert (len(image.started_by("runner")), image.started_by("terraform")) == (2, [])
 
 
 def test_missing_resource_is_confirmed_once(image: LargeImage) -> None:
     (image.directory / "cloud" / "server").unlink()
-    assert image.check("refresh").result["verification"]["notFound"] == SERVER
-    assert image.outputs()["captf_missing"]["addresses"] == [SERVER]
+    assert image.job("refresh").result["verification"]["not_found"] == SERVER
+    assert image.missing() == [SERVER]
     confirmations = image.started_by("terraform")
     assert len(image.started_by("runner")) == 1 <= len(confirmations)
     assert image.provider_environment("runner") == image.provider_environment("terraform")
 
-    assert image.check("refresh").result["verification"]["notFound"] == SERVER
+    assert image.job("refresh").result["verification"]["not_found"] == SERVER
     assert image.started_by("terraform") == confirmations
 
 
@@ -216,8 +204,8 @@ def test_missing_resource_is_confirmed_once(image: LargeImage) -> None:
 def test_fault_of_the_shared_process_is_neither_reported_nor_stored(image: LargeImage, fault: str) -> None:
     image.inject(fault)
     state = image.state_file.read_bytes()
-    checked = image.check()
-    assert (checked.exit, checked.steps, checked.result["verification"]["missing"]) == (0, CLEAN, 0)
+    checked = image.job("drift")
+    assert (checked.exit, checked.steps, checked.result["verification"]["not_found"]) == (0, CLEAN, "")
     assert image.state_file.read_bytes() == state
     assert image.started_by("terraform")
     assert not any(map(is_alive, image.started_by("runner")))
@@ -227,14 +215,14 @@ def test_slow_check_keeps_its_provider(image: LargeImage) -> None:
     image.runner = (sys.executable, "-Sc", JUMPING_CLOCK)
     # The request lasts longer than one poll of the runner, which therefore sees the new time.
     image.inject(DURING_REQUEST.format(command=f"touch {image.directory}/slow; sleep 1.5; echo response >&3"))
-    checked = image.check()
+    checked = image.job("drift")
     assert (checked.exit, checked.steps, image.started_by("terraform")) == (0, CLEAN, [])
 
 
 def test_process_that_does_not_start_is_killed_and_no_step_is_repeated(image: LargeImage) -> None:
     image.runner = (sys.executable, "-Sc", SHORT_LIMIT)
     image.inject("exec sleep 600")
-    checked = image.check()
+    checked = image.job("drift")
     assert (checked.exit, checked.steps, checked.log.count(INITIALIZED)) == (0, CLEAN, 1)
     assert image.started_by("terraform")
     assert not any(map(is_alive, image.started_by("runner")))
@@ -244,6 +232,7 @@ def test_process_that_does_not_start_is_killed_and_no_step_is_repeated(image: La
 def test_provider_ends_with_the_pod(image: LargeImage, number: int) -> None:
     blocked = image.directory / "blocked"
     image.inject(DURING_REQUEST.format(command=f"touch {blocked}; while kill -0 $$; do sleep 0.2; done"))
+    image.write_request("drift")
     with image.api_server():
         runner = image.start("drift", image.existing_state(), "--stop-timeout=1")
         eventually(blocked.exists, timeout=120)
@@ -260,7 +249,7 @@ def test_provider_ends_with_the_pod(image: LargeImage, number: int) -> None:
 def test_second_init_accepts_the_providers_that_the_first_one_installed(image: LargeImage) -> None:
     image.add_small_provider()
     image.inject(WRONG_SOCKET)
-    checked = image.check("refresh")
+    checked = image.job("refresh")
     assert (checked.exit, checked.steps[0], checked.log.count(INITIALIZED)) == (0, ("init", 0), 2)
     assert image.started_by("runner")
     assert image.started_by("terraform")
@@ -270,7 +259,7 @@ def test_second_init_accepts_the_providers_that_the_first_one_installed(image: L
 def test_program_of_another_provider_cannot_attach_to_a_shared_process(image: LargeImage) -> None:
     shutil.copytree(image.local_provider, image.directory / "providers", symlinks=True, dirs_exist_ok=True)
     (image.module / "nested.tf").write_text(NESTED_PROGRAM)
-    checked = image.check()
+    checked = image.job("drift")
     assert (checked.exit, checked.steps) == (0, CLEAN)
     assert "TF_REATTACH_PROVIDERS" not in (image.directory / "nested-environment").read_text()
     assert checked.log.count(INITIALIZED) == 1
@@ -281,14 +270,14 @@ def test_failed_repetition_reports_nothing_that_the_first_attempt_found(image: L
     (image.module / "override.tf").write_text(output)
     break_init = f"echo invalid >{image.module}/invalid.tf"
     image.inject(f"if [ -e planned ]; then {break_init}; exit 1; fi; touch planned; printf changed >api")
-    failed = image.check("refresh")
+    failed = image.job("refresh")
     assert (failed.steps, len(image.started_by("runner"))) == ([("init", 1)], 2)
-    assert "witnessed" not in failed.result["verification"]
+    assert failed.result["verification"]["tested"] == []
 
 
 def test_error_of_both_attempts_is_reported_once(image: LargeImage) -> None:
     (image.module / "server.tf").write_text(MODULE.replace('filename = "api"', 'filename = "unknown"'))
-    failed = image.check("refresh")
+    failed = image.job("refresh")
     assert (failed.steps, failed.error["step"]) == ([("init", 0), ("plan", 1)], "plan")
     assert image.started_by("runner")
     assert image.started_by("terraform")
@@ -333,8 +322,8 @@ def debug_log(image: LargeImage) -> None:
     image.environ[LOG_LEVEL_VARIABLE] = "debug"
 
 
-def new_credentials(image: LargeImage) -> None:
-    image.request(credentials="earlier")
+def changed_settings(image: LargeImage) -> None:
+    image.request["changed"] = ["source.image"]
 
 
 @pytest.mark.parametrize(
@@ -348,16 +337,16 @@ def new_credentials(image: LargeImage) -> None:
         second_version,
         small_provider,
         debug_log,
-        new_credentials,
+        changed_settings,
     ],
 )
 def test_check_does_not_share(image: LargeImage, cause: Callable[[LargeImage], None]) -> None:
     cause(image)
-    checked = image.check("refresh")
+    checked = image.job("refresh")
     assert (checked.exit, checked.log.count(INITIALIZED), image.started_by("runner")) == (0, 1, [])
 
 
 @pytest.mark.parametrize("op", ["apply", "destroy"])
 def test_other_operations_do_not_share(image: LargeImage, op: str) -> None:
-    assert image.check(op).exit == 0
+    assert image.job(op).exit == 0
     assert image.started_by("runner") == []

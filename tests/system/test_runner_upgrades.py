@@ -13,7 +13,7 @@ from tests.system.module_image import ModuleImage
 from tests.system.places import write_mirror
 
 from captf_controllers.localenv.environment import write_runtime
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
+from captf_controllers.runner.protocol.verification import REQUEST_FILE
 from captf_controllers.state.edits import StateDocument
 from captf_runtime.testing.programs import require
 
@@ -125,7 +125,7 @@ def test_state_moves_to_opentofu_by_itself_and_back_with_an_edit(tmp_path: Path)
     assert image.run("apply").exit == 0
 
     use(image, "hashicorp/local", "registry.opentofu.org")
-    (image.config / REQUEST_FILE).write_text("{}")
+    (image.config / REQUEST_FILE).write_text(json.dumps({"has_resources": True}))
     for op in ("drift", "refresh", "apply"):
         ran = image.run(op, image.existing_state())
         assert ran.exit == 0, ran.log

@@ -1,4 +1,4 @@
-"""A machine module for real Terraform and `tests.system.hypervisor`, and the requests that verify its VMs."""
+"""A machine module for real Terraform and `tests.system.hypervisor`."""
 
 from __future__ import annotations
 
@@ -6,10 +6,9 @@ import json
 from pathlib import Path
 
 from tests.system.hypervisor import PROVIDER, Hypervisor, write_mirror, write_runtime_without_tls
-from tests.system.module_image import ModuleImage
+from tests.system.managed_image import ManagedImage
 
 from captf_controllers.localenv.environment import find_runtime
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_runtime.testing.programs import require
 
 VMS = """
@@ -29,7 +28,7 @@ data "terraform_remote_state" "image" {
 """
 
 
-class VmImage(ModuleImage):
+class VmImage(ManagedImage):
     """A machine module that creates one VM for each of its `names`."""
 
     def __init__(self, folder: Path, binary: Path) -> None:
@@ -48,15 +47,4 @@ def address(name: str) -> str:
 def verifying_image(folder: Path, runtime: str) -> VmImage:
     image = VmImage(folder, require("tofu") if runtime == "tofu" else find_runtime())
     (image.module / "sizing.tf").write_text(SIZING)
-    (image.config / REQUEST_FILE).write_text(json.dumps({"salt": "s"}))
     return image
-
-
-def extend_request(image: VmImage, **fields: object) -> None:
-    path = image.config / REQUEST_FILE
-    path.write_text(json.dumps(json.loads(path.read_text()) | fields))
-
-
-def plan_key(image: VmImage) -> str:
-    (key := image.directory / "plan.key").write_bytes(b"k" * 32)
-    return f"--plan-key-file={key}"

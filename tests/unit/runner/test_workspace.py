@@ -7,8 +7,8 @@ from tests.support.modules import write_files
 
 from captf_controllers.runner.log import Log
 from captf_controllers.runner.origin import JOB_UID_FILE, SECRET_NAME_FILE
-from captf_controllers.runner.plan.verification_request import REQUEST_FILE
 from captf_controllers.runner.protocol.request import Request
+from captf_controllers.runner.protocol.verification import REQUEST_FILE
 from captf_controllers.runner.terraform.workspace import (
     PrepareError,
     Workspace,
