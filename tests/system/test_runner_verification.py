@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import signal
 import sys
 from collections.abc import Callable
 from functools import cache
@@ -22,6 +23,7 @@ from captf_runtime.objects import format_time
 from captf_runtime.testing.fake import FakeApiServer
 from captf_runtime.testing.faults import Match, forbidden
 from captf_runtime.testing.programs import require
+from captf_runtime.testing.waiting import eventually
 
 # A count must be known in a plan, and the ID of a server that will be created is not.
 NEEDS_EXISTING_SERVER = (
@@ -145,12 +147,18 @@ def test_destroy_drops_nothing_if_the_list_cannot_be_stored(module: AppliedModul
     with FakeApiServer(tls=True, controllers=False) as server:
         module.api_access = api_access(server, tmp_path)
         store_state(server, module.state_file)
-        server.faults.add(Match(verb="update,patch,create", resource="secrets"), forbidden())
+        server.faults.add(Match(verb="update", resource="secrets"), forbidden())
         module.write_request("destroy")
         # The upload is retried until the Job's deadline, at which Kubernetes stops the pod.
         module.runner = (sys.executable, "-Sc", NO_UPLOAD_GRACE)
-        failed = module.run("destroy", module.existing_state(), until="the state upload failed")
-        module.stop_sidecar()
+        runner = module.start("destroy", module.existing_state())
+        try:
+            eventually(lambda: server.requests.select(verb="update", resource="secrets"), timeout=120)
+        finally:
+            runner.send_signal(signal.SIGTERM)
+            output = runner.communicate(timeout=120)
+            module.stop_sidecar()
+    failed = module.ran(runner.returncode, *output)
     assert (failed.steps[1:], module.cloud.servers()) == ([("plan", 2), ("state-push", 1)], ["prod.east/b"])
     assert "the state could not be saved" in failed.error["tail"]
     assert not failed.result["verification"]["has_new_miss"]
@@ -216,7 +224,6 @@ def test_disk_that_returns_after_an_outage_is_destroyed(tmp_path: Path, runtime:
     module.cloud.delete("prod.east/a")
     assert module.job("refresh").exit == 0
     assert module.missing() == [A]
-    del applied["local_file", "kubeconfig", None]
     assert module.resources() == applied
 
     (module.cloud.folder / "prod.east/a").write_text("server")
@@ -249,7 +256,8 @@ def test_confirmed_entries_need_no_test_after_a_rotation(module: AppliedModule) 
 def test_resource_that_refers_to_a_file_of_the_job_is_not_drift(tmp_path: Path) -> None:
     upload = 'resource "terraform_data" "upload" { triggers_replace = local_file.kubeconfig.id }'
     module = AppliedModule(tmp_path, find_runtime(), extra=upload)
-    checked = module.job("drift")
+    module.write_request("drift")
+    checked = module.run("drift")  # Without the state's lineage, the runner does not write the file again.
     assert not checked.result["drift"]["detected"]
     assert [name for name, _ in checked.steps] == ["init", "plan", "show-json"]
 
