@@ -13,6 +13,7 @@ from captf_controllers.localenv.environment import find_runtime
 from captf_runtime.testing.programs import require
 
 VM = "module.role.vsphere_virtual_machine.node"
+RECORD = "module.role.hv_device.record"
 NODE = """
 resource "vsphere_virtual_machine" "node" {
   provider = hv
@@ -23,6 +24,8 @@ locals { address = vsphere_virtual_machine.node.ips[0] }
 resource "hv_device" "record" { name = local.address }
 output "address" { value = local.address }
 """
+# Otherwise the record, whose type is unknown, would count as a VM too.
+PROVIDER_ID = 'output "provider_id" { value = "hv://${vsphere_virtual_machine.node.id}" }'
 
 
 class Machine(VmImage):
@@ -31,6 +34,7 @@ class Machine(VmImage):
     def __init__(self, folder: Path, binary: Path) -> None:
         super().__init__(folder, binary)
         (self.module / "node.tf").write_text(NODE)
+        (self.module / "override.tf").write_text(PROVIDER_ID)
         self.configure(hypervisor=str(self.hypervisor.folder), names=[])
         assert self.job("apply").exit == 0
         self.volume = self.hypervisor.attach_volume(100)
@@ -58,7 +62,7 @@ def test_destroy_stores_the_refresh_of_a_vm_before_it_deletes_the_vm(
     machine.hypervisor.edit(100, **change)
     if is_retired:
         machine.retire_image()
-    assert machine.job("destroy").exit == 0
+    assert machine.job("destroy", noted=[RECORD]).exit == 0
     assert machine.hypervisor.vms() == {}
     assert machine.volume.exists()
 
@@ -80,10 +84,9 @@ def test_destroy_that_cannot_refresh_a_vm_waits_for_a_confirmation(machine: Mach
 
 
 def test_destroy_needs_a_note_for_a_resource_that_it_cannot_refresh(machine: Machine) -> None:
-    record = "module.role.hv_device.record"
     machine.hypervisor.edit(100, ips=[])
-    assert machine.job("destroy").error["tail"].startswith(f"cannot find {record} because the refresh")
-    assert machine.listed().unread == (record,)
+    assert machine.job("destroy").error["tail"].startswith(f"cannot find {RECORD} because the refresh")
+    assert machine.listed().unread == (RECORD,)
     assert 100 in machine.hypervisor.vms()
 
     destroy = machine.job("destroy")
