@@ -1,4 +1,4 @@
-"""What a Job does about the resources that it misses, with and without a refresh, and what it reports."""
+"""A Job stops or proceeds for the resources that it misses, with and without a refresh, and reports the result."""
 
 from __future__ import annotations
 
