@@ -14,17 +14,20 @@ import pytest
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import ObjectRef
-from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, SECOND_LOOK_SECONDS, Fleet
+from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.fleet_events import BACKOFF_SECONDS, check, health, use_wrong_key
 from tests.chaos.host_events import OUTLIVE_SECONDS, REFRESH_SECONDS, migrate, rename, servers, stop
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM
+from tests.support.health_checks import add_health_check
 from tests.support.paths import REPOSITORY
 from tests.support.samples import Samples, assert_sample, sample_names
 
-from captf_controllers.advice.classification import classify
+from captf_controllers.advice.classification import classify, machine_name, with_machine
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.api.labels import CLUSTER_NAME, CONTROL_PLANE
+from captf_controllers.missing.release import AFTER_PAUSE
+from captf_runtime.objects import format_time
 
 MISSING_RESOURCES = REPOSITORY / "docs" / "missing-resources.md"
 M1 = ObjectRef("TerraformMachine", "m1")
@@ -41,6 +44,13 @@ def message(captf: CommandLine, ref: ObjectRef = M1) -> str:
     return "\n".join(why(captf, ref).split("\n\n")[1].splitlines()[:2])
 
 
+def state(fleet: Fleet) -> str:
+    """Return the state of the machine in `captf top` and the alerts."""
+    obj, machine = fleet.env.get(*M1), fleet.env.client.get(MACHINE, M1.name, TEAM)
+    own = classify(obj)
+    return (with_machine(own, machine, fleet.env.clock.now()) if machine_name(obj) else own).state
+
+
 def not_found_events(fleet: Fleet) -> list[str]:
     return [event["note"] for event in fleet.env.events.of("ResourcesNotFound", M1.name)]
 
@@ -50,76 +60,51 @@ def deleted_vm(captf: CommandLine, fleet: Fleet) -> Samples:
     fleet.stop_remediation(M1)
     fleet.run(NODE_SECONDS + REFRESH_SECONDS)
     assert health(fleet, M1) == "False/InstanceDegraded"
-    yield "deleted", message(captf)
-    fleet.delete_machine(M1)
-    fleet.wait_until_destroyed(M1, within=JOB_SECONDS + 5)
-    yield "notes", captf.run("state", "not-found").text
-
-
-def destroy_is_first_to_miss_the_vm(captf: CommandLine, fleet: Fleet) -> Samples:
-    fleet.delete_machine(M1, drain_seconds=NODE_SECONDS + 5)
+    assert state(fleet) == "attention", "nothing replaces the machine"
+    silent = {"type": "Ready", "status": "Unknown", "timeoutSeconds": 300}
+    add_health_check(fleet.env, {"checks": {"unhealthyNodeConditions": [silent]}})
+    actions.set_machine_condition(fleet.env, M1, "HealthCheckSucceeded", "True", "HealthCheckSucceeded")
     fleet.run(1)
-    actions.delete_by_hand(fleet.env, M1, "server")
-    fleet.run(NODE_SECONDS + JOB_SECONDS + 10)
-    yield "first-miss", message(captf)
-    fleet.wait_until_destroyed(M1, within=SECOND_LOOK_SECONDS)
+    yield "deleted", message(captf)
+    assert state(fleet) == "waiting"
+    assert "captf refresh" not in why(captf)
+    fleet.delete_machine(M1)
+    fleet.wait_until_destroyed(M1, within=BACKOFF_SECONDS)
+    yield "notes", captf.run("state", "not-found").text
 
 
 def vm_is_moved_back(captf: CommandLine, fleet: Fleet) -> Samples:
     fleet.env.cloud.migrated.update(servers(fleet, M1))
     check(fleet, M1)
-    yield "node-ready", message(captf)
+    assert "If the Node is still Ready at" in message(captf)
+    assert state(fleet) == "waiting"
+    assert "module.role.server.main" in captf.run("delete", "machine", M1.name, "--dry-run").text
     fleet.run(OUTLIVE_SECONDS)
     check(fleet, M1)
     yield "moved", message(captf)
-    assert not_found_events(fleet) == []
+    assert state(fleet) == "attention"
+    assert "MISSING SINCE" in captf.run("state", "list", *M1, "-o", "wide").text
     fleet.env.cloud.migrated.clear()
     check(fleet, M1)
     assert "no problems found" in why(captf)
-
-
-def missing_disk(captf: CommandLine, fleet: Fleet) -> Samples:
-    actions.delete_by_hand(fleet.env, M1, "disk")
-    check(fleet, M1)
-    assert "no problems found" in why(captf)
-    yield "disk-event", not_found_events(fleet)[-1]
-    stop(fleet, M1)
-    assert health(fleet, M1) == "False/InstanceDegraded"
-    assert "The last check did not find 1 of the machine's resources" in message(captf)
-    fleet.env.cloud.stopped.clear()
-    fleet.wait_until_ready(M1, within=NODE_SECONDS + REFRESH_SECONDS)
 
 
 def wrong_account(captf: CommandLine, fleet: Fleet) -> Samples:
     use_wrong_key(fleet)
     fleet.delete_machine(M1)
     fleet.run(JOB_SECONDS + 5)
+    assert state(fleet) == "waiting"
+    assert "allow-missing" not in why(captf)
+    fleet.run(BACKOFF_SECONDS)
     yield "changed", message(captf)
+    assert state(fleet) == "attention"
+    assert re.search("(?s)allow-missing.*captf retain.*captf abandon", why(captf))
     fleet.rotate_key()
     fleet.wait_until_destroyed(M1, within=60 + JOB_SECONDS + 5)
 
 
-def renamed_vm(captf: CommandLine, fleet: Fleet) -> Samples:
-    fleet.env.cloud.migrated.update(servers(fleet, M1))
-    check(fleet, M1)
-    fleet.env.cloud.migrated.clear()
-    rename(fleet, M1)
-    check(fleet, M1)
-    yield "renamed", message(captf)
-    fleet.run(OUTLIVE_SECONDS)
-    check(fleet, M1)
-    assert "no problems found" in why(captf)
-
-
 SCENARIOS: dict[Path, tuple[Scenario, ...]] = {
-    MISSING_RESOURCES: (
-        deleted_vm,
-        destroy_is_first_to_miss_the_vm,
-        vm_is_moved_back,
-        missing_disk,
-        wrong_account,
-        renamed_vm,
-    ),
+    MISSING_RESOURCES: (deleted_vm, vm_is_moved_back, wrong_account),
 }
 
 
@@ -152,21 +137,24 @@ def test_destroy_that_is_first_to_miss_a_disk_is_retried(captf: CommandLine) -> 
     actions.delete_by_hand(fleet.env, M1, "disk")
     fleet.delete_machine(M1)
     fleet.run(JOB_SECONDS + 5)
-    assert "cannot find module.role.disk.main for the first time" in message(captf)
+    assert re.search(r"disk\.main counts as deleted from .* You need to do nothing\.", message(captf))
+    assert "kubectl" not in why(captf), "a wait offers no override"
+    assert "Recovery options" not in fleet.env.condition(*M1, "ApplyJobSucceeded")["message"]
+    assert state(fleet) == "waiting"
     fleet.wait_until_destroyed(M1, within=BACKOFF_SECONDS)
 
 
-def test_destroy_of_a_missing_vm_waits_for_a_witness_after_a_rotation(captf: CommandLine) -> None:
+def test_destroy_of_a_missing_vm_waits_for_a_test_after_a_rotation(captf: CommandLine) -> None:
     fleet = Fleet(captf.harness, PLAIN_VMS)
     fleet.rotate_key()
     actions.delete_by_hand(fleet.env, M1, "server")
     fleet.delete_machine(M1)
     fleet.run(JOB_SECONDS + 5)
-    assert "after a change of credentials" in message(captf)
+    assert "with credentials that no Job has tested" in message(captf)
     fleet.wait_until_destroyed(M1, within=BACKOFF_SECONDS)
 
 
-def test_first_apply_waits_for_a_witness_after_a_rotation(captf: CommandLine) -> None:
+def test_first_apply_waits_for_a_test_after_a_rotation(captf: CommandLine) -> None:
     fleet = Fleet(captf.harness, PLAIN_VMS)
     fleet.rotate_key()
     new = fleet.add_machine()
@@ -187,34 +175,50 @@ def test_only_control_plane_machine_that_has_moved_must_be_moved_back(captf: Com
     assert "kubectl delete" not in text
 
 
-def test_wait_after_a_pause_explains_itself(captf: CommandLine) -> None:
+def test_missing_disk_of_a_ready_node_is_no_problem(captf: CommandLine) -> None:
     fleet = Fleet(captf.harness, PLAIN_VMS)
-    fleet.env.cloud.offline.update(servers(fleet, M1))
-    fleet.run(NODE_SECONDS + REFRESH_SECONDS)
-    actions.pause_cluster(fleet.env, M1, True)
-    fleet.run(5)
-    actions.pause_cluster(fleet.env, M1, False)
+    actions.delete_by_hand(fleet.env, M1, "disk")
     check(fleet, M1)
-    assert "A pause has just ended. Waiting up to one minute" in why(captf)
+    assert "no problems found" in why(captf)
+    assert "did not find module.role.disk.main" in not_found_events(fleet)[-1]
+    stop(fleet, M1)
+    assert health(fleet, M1) == "False/InstanceDegraded"
+    assert "module.role.disk.main was not found, and its Node has been down" in message(captf)
+    fleet.env.cloud.stopped.clear()
+    fleet.wait_until_ready(M1, within=NODE_SECONDS + REFRESH_SECONDS)
 
 
-def test_wait_after_a_pause_explains_itself_after_a_failed_destroy(captf: CommandLine) -> None:
+def test_renamed_vm_needs_a_person_until_it_has_its_name_again(captf: CommandLine) -> None:
     fleet = Fleet(captf.harness, PLAIN_VMS)
-    fleet.env.cloud.offline.update(servers(fleet, M1))
-    fleet.run(NODE_SECONDS + REFRESH_SECONDS)
-    fleet.env.cloud.api_down = True
+    rename(fleet, M1)
+    check(fleet, M1)
+    fleet.run(OUTLIVE_SECONDS)
+    assert message(captf).startswith("a resource has another name")
+    assert "it has its stored name again" in why(captf)
+    assert state(fleet) == "attention"
+
+
+def test_question_needs_a_person_while_the_destroy_is_retried(captf: CommandLine) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS)
+    migrate(fleet, M1)
     fleet.delete_machine(M1)
     fleet.run(JOB_SECONDS + 5)
-    assert fleet.env.condition(*M1, "ApplyJobSucceeded")["reason"] == "DestroyFailed"
+    fleet.wait_for("the destroy is retried", fleet.env.unfinished_jobs, BACKOFF_SECONDS)
+    assert state(fleet) == "attention"
+
+
+def test_wait_after_a_pause_names_its_end(captf: CommandLine) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS)
+    fleet.stop_remediation(M1)
+    fleet.env.cloud.offline.update(servers(fleet, M1))
+    fleet.run(NODE_SECONDS + REFRESH_SECONDS)
     actions.pause_cluster(fleet.env, M1, True)
     fleet.run(BACKOFF_SECONDS)
     actions.pause_cluster(fleet.env, M1, False)
-    fleet.run(1)
-    title = "next Job is waiting for the Node's condition after a pause"
-    assert title in fleet.env.condition(*M1, "Deleting")["message"]
-    assert title in why(captf)
-    assert title in classify(fleet.env.get(*M1)).summary
-    assert "abandon" in why(captf), "the failed destroy still allows it"
+    end = format_time(fleet.env.clock.now() + AFTER_PAUSE)
+    fleet.delete_machine(M1)
+    fleet.run(JOB_SECONDS + 5)
+    assert f"counts as deleted from {end}" in message(captf)
 
 
 def test_moved_vm_is_deleted_in_the_order_that_why_prints(captf: CommandLine) -> None:
@@ -223,10 +227,10 @@ def test_moved_vm_is_deleted_in_the_order_that_why_prints(captf: CommandLine) ->
     check(fleet, M1)
     assert "kubectl delete machines.cluster.x-k8s.io -n team-a m1" in why(captf)
     assert "/allow-missing" not in why(captf), "the Node must be drained first"
-    assert 'until it reports "the last destroy failed". The drain has then ended' in why(captf)
+    assert "until it offers allow-missing. The drain has then ended" in why(captf)
     fleet.delete_machine(M1)
     fleet.run(2 * JOB_SECONDS + 5)
-    assert re.match("(?s)the last destroy failed.*moved to another host", message(captf))
+    assert re.match("(?s)a missing VM may run on another host.*ten minutes", message(captf))
     assert re.search(r"including any disks, after you have deleted the VM .*\n.*/allow-missing ", why(captf))
     actions.delete_by_hand(fleet.env, M1, "server")
     actions.confirm_destroy(fleet.env, M1, allow_missing=True)

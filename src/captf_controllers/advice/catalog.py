@@ -12,7 +12,7 @@ from captf_controllers.advice import recovery as do
 from captf_controllers.advice.recovery import Context, Option, RecoveryOption
 from captf_controllers.api import causes, reasons
 from captf_controllers.api.catalog import Is
-from captf_controllers.status.observation import Observation
+from captf_controllers.status.observation import JOB_FAILURES, Observation
 
 
 class Advice:
@@ -56,8 +56,36 @@ _TRY_AGAIN: Final = (*do.LOGS, do.USE_CURRENT, do.RETRY, do.USE_CURRENT_EXPORTS,
 _UNREADABLE: Final = Advice(*do.RESTORE, do.DELETE_HELD, *_NO_DESTROY)
 #: The infrastructure is probably in use, so the work to finish is the recovery and not the destroy.
 _IN_USE: Final = (*do.RETAIN, do.DESTROY_ANYWAY, do.ABANDON_ANYWAY)
-_NAME_SETTLED: Final = f"the resource has its stored name again, its Node is Ready, or {USER_ACTS}"
-_RENAMED: Final = Advice(do.KEEP_RENAMED, *do.DISOWN_RENAMED, do.REMOVE_RENAMED, ends=_NAME_SETTLED)
+#: The waits for a missing resource or for a test of credentials. They offer no override, because they need none.
+_MISSING_WAITS: Final = {
+    causes.AWAITING_RELEASE: Advice(
+        title="waiting to see whether a missing resource is deleted",
+        ends="a Job finds the resource, or it counts as deleted",
+    ),
+    causes.AWAITING_TEST: Advice(
+        title="waiting for other objects to test the new credentials",
+        ends="a Job of the cluster finds its resources with them",
+    ),
+}
+
+
+def _not_found(*options: Option) -> Advice:
+    title = "a Job cannot find resources that may still exist"
+    return Advice(*options, title=title, ends=f"a Job finds them, or {USER_ACTS}")
+
+
+def _moved(*options: Option) -> Advice:
+    title = "a missing VM may run on another host"
+    return Advice(*options, title=title, ends=f"a Job finds the VM, or {USER_ACTS}")
+
+
+def _renamed(*options: Option) -> Advice:
+    title = "a resource has another name, and may be someone else's"
+    return Advice(
+        do.KEEP_RENAMED, *options, title=title, ends=f"it has its stored name again, or {USER_ACTS}"
+    )
+
+
 _WAITS: Final = {
     reasons.WAITING_FOR_RUN_LEASE: (do.SHOW_LEASE,),
     reasons.WAITING_FOR_CLUSTER_OPERATION: (do.WHY_CLUSTER,),
@@ -93,12 +121,11 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         for reason in reasons.WAITS
         for cause in ("", reasons.DESTROY_FAILED, causes.DRAIN_BLOCKED)
     },
-    (reasons.WAITING_FOR_CLUSTER_OPERATION, causes.AWAITING_WITNESS): Advice(
+    (reasons.WAITING_FOR_CLUSTER_OPERATION, causes.AWAITING_TEST): Advice(
         title="the first apply is waiting for other objects to test the new credentials",
         ends="a refresh that the message names finds its resources, or after at most two minutes",
     ),
     (reasons.APPLY_FAILED, ""): Advice(do.REPLACE_PROVIDER, *_TRY_AGAIN),
-    (reasons.APPLY_FAILED, causes.RENAMED): _RENAMED,
     (reasons.JOB_DEADLINE_EXCEEDED, ""): Advice(do.DELETE_LOAD_BALANCERS, *_TRY_AGAIN, *_GIVE_UP),
     (reasons.IMAGE_PULL_FAILED, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
     (reasons.IMAGE_INVALID, ""): Advice(do.OTHER_IMAGE, do.RETRY, *_NO_DESTROY),
@@ -121,23 +148,46 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     ),
     (reasons.DESTROY_FAILED, causes.PREVENT_DESTROY): Advice(do.UNGUARDED_IMAGE, *_GIVE_UP),
     (reasons.DESTROY_FAILED, causes.WOULD_FORGET): Advice(do.ALLOW_FORGET, do.RETRY, *_NO_DESTROY),
-    (reasons.DESTROY_FAILED, causes.RESOURCES_MISSING): Advice(
-        *_TRY_AGAIN, do.LIST_RESOURCES, do.ALLOW_MISSING, *_NO_DESTROY
-    ),
     (reasons.DESTROY_FAILED, causes.NOT_REFRESHED): Advice(
         *_TRY_AGAIN, do.OTHER_IMAGE, do.SKIP_REFRESH, *_NO_DESTROY
-    ),
-    (reasons.DESTROY_FAILED, causes.MOVED): Advice(
-        do.LIST_RESOURCES, *do.DESTROY_MOVED, do.USE_CURRENT_EXPORTS, do.USE_APPLIED_EXPORTS, *_NO_DESTROY
-    ),
-    (reasons.DESTROY_FAILED, causes.RENAMED): Advice(
-        do.KEEP_RENAMED, do.SPARE_RENAMED, *do.DISOWN_RENAMED, *_NO_DESTROY, ends=_NAME_SETTLED
     ),
     (reasons.DESTROY_FAILED, reasons.DURABLE_INPUTS_MISSING): Advice(
         *_NO_DESTROY,
         title="the destroy cannot start: its inputs are missing",
         ends="the object's captf-inputs-* or captf-applied-* Secret is restored",
     ),
+    # Missing resources
+    **{(reason, cause): advice for reason in JOB_FAILURES for cause, advice in _MISSING_WAITS.items()},
+    (reasons.APPLY_FAILED, causes.MAY_BE_IN_USE): Advice(
+        do.LIST_RESOURCES,
+        title="the apply waits for a missing resource of a Machine that may be in use",
+        ends="a Job finds the resource, or you delete the Machine",
+    ),
+    (reasons.INSTANCE_DEGRADED, causes.AWAITING_REPLACEMENT): Advice(
+        title="waiting for Cluster API to replace the machine",
+        ends="the Machine is deleted, or its Node is Ready again",
+    ),
+    (reasons.APPLY_FAILED, causes.RESOURCES_MISSING): _not_found(*_TRY_AGAIN, do.LIST_RESOURCES),
+    (reasons.DRIFT_JOB_FAILED, causes.RESOURCES_MISSING): _not_found(*_TRY_AGAIN, do.LIST_RESOURCES),
+    (reasons.DESTROY_FAILED, causes.RESOURCES_MISSING): _not_found(
+        *_TRY_AGAIN, do.LIST_RESOURCES, do.ALLOW_MISSING, *_NO_DESTROY
+    ),
+    (reasons.APPLY_FAILED, causes.MOVED): _moved(do.LIST_RESOURCES, do.RETRY),
+    (reasons.DRIFT_JOB_FAILED, causes.MOVED): _moved(
+        *do.LOGS,
+        do.MOVE_BACK,
+        do.USE_CURRENT,
+        do.USE_CURRENT_EXPORTS,
+        do.USE_APPLIED_EXPORTS,
+        do.REMOVE_MOVED,
+    ),
+    (reasons.INSTANCE_DEGRADED, causes.MOVED): _moved(do.MOVE_BACK, do.REMOVE_MOVED),
+    (reasons.DESTROY_FAILED, causes.MOVED): _moved(
+        do.LIST_RESOURCES, *do.DESTROY_MOVED, do.USE_CURRENT_EXPORTS, do.USE_APPLIED_EXPORTS, *_NO_DESTROY
+    ),
+    (reasons.APPLY_FAILED, causes.RENAMED): _renamed(*do.DISOWN_RENAMED, do.REMOVE_RENAMED),
+    (reasons.DRIFT_JOB_FAILED, causes.RENAMED): _renamed(*do.DISOWN_RENAMED, do.REMOVE_RENAMED),
+    (reasons.DESTROY_FAILED, causes.RENAMED): _renamed(do.SPARE_RENAMED, *do.DISOWN_RENAMED, *_NO_DESTROY),
     # The state
     (reasons.STATE_LOST, ""): _UNREADABLE,
     (reasons.STATE_LOST, causes.OUTDATED): Advice(
@@ -163,20 +213,10 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     (reasons.RESTORE_BACKUP_NOT_FOUND, ""): Advice(*do.RESTORE, do.CANCEL_RESTORE),
     # Health and drift
     (reasons.DRIFT_JOB_FAILED, ""): Advice(*_TRY_AGAIN),
-    (reasons.DRIFT_JOB_FAILED, causes.MOVED): Advice(
-        *do.LOGS,
-        do.MOVE_BACK,
-        do.USE_CURRENT,
-        do.USE_CURRENT_EXPORTS,
-        do.USE_APPLIED_EXPORTS,
-        do.REMOVE_MOVED,
-    ),
-    (reasons.DRIFT_JOB_FAILED, causes.RENAMED): _RENAMED,
     (reasons.DRIFT_JOB_DEADLINE_EXCEEDED, ""): Advice(*_TRY_AGAIN),
     (reasons.DRIFT_REPORTED, ""): Advice(*do.LOGS, do.CHECK_DRIFT, do.REMEDIATE),
     (reasons.INSTANCE_UNHEALTHY, ""): Advice(do.REFRESH),
     (reasons.INSTANCE_DEGRADED, ""): Advice(do.REFRESH),
-    (reasons.INSTANCE_DEGRADED, causes.MOVED): Advice(do.MOVE_BACK, do.REMOVE_MOVED),
     (reasons.INSTANCE_DEGRADED, causes.IRREPLACEABLE): Advice(
         do.REFRESH,
         ends="you start or restore the VM, or restore the control plane; nothing replaces this Machine",

@@ -97,6 +97,7 @@ class Classification(NamedTuple):
         summary: a clause for people.
         message: the message of the condition behind the summary, if there is one.
         last_error: the error of a failed Job whose next attempt is running or waiting.
+        cause: the cause of that condition, if it is about missing resources.
     """
 
     state: State
@@ -108,6 +109,7 @@ class Classification(NamedTuple):
     retry_time: datetime | None = None
     message: str = ""
     last_error: str = ""
+    cause: str = ""
 
     @property
     def needs_person(self) -> bool:
@@ -214,7 +216,8 @@ def _activity(status: WorkspaceStatus, conditions: Conditions, *, deleting: bool
         is_being_retried = (
             condition.reason in _RETRIED and job and condition_type(job.operation) == condition.type
         )
-        if not is_being_retried:
+        # A retry does not end a question to a person.
+        if not is_being_retried or stored_observations(status)[condition.type].cause in causes.ASKS_PERSON:
             yield _of_condition(status, condition)
 
 
@@ -222,12 +225,16 @@ def _of_condition(status: WorkspaceStatus, condition: Condition) -> Classificati
     reason = condition.reason
     entry = reasons.REASONS.get(reason)
     title = entry.description if entry is not None and entry.ends else condition.message
-    if reason == reasons.WAITING_FOR_CLUSTER_OPERATION:
-        # Its cause can name a wait for something other than a Job of the cluster.
-        title = advice_for(stored_observations(status)[condition.type]).title
+    stored = stored_observations(status)[condition.type]
+    if reason == reasons.WAITING_FOR_CLUSTER_OPERATION or stored.cause in causes.OF_MISSING:
+        title = advice_for(stored).title  # The cause is more exact than the reason.
     found = Classification(
         "waiting", reason, title, condition.last_transition_time, message=condition.message
     )
+    if stored.cause in causes.OF_MISSING:
+        found = _of_failed_job(status, condition.type, found) if reason in _RETRIED else found
+        state: State = "attention" if stored.cause in causes.ASKS_PERSON else "waiting"
+        return found._replace(state=state, summary=title, cause=stored.cause)
     if reason in _RETRIED:
         return _of_failed_job(status, condition.type, found)
     if reason == reasons.MEMBER_CREATION_FAILED:
@@ -236,7 +243,7 @@ def _of_condition(status: WorkspaceStatus, condition: Condition) -> Classificati
         return found._replace(state="attention", summary="a plan waits for approval")
     if is_abnormal(condition) and reason not in _TRANSIENT:
         return found._replace(state="attention")
-    if stored_observations(status)[condition.type].cause == causes.NOT_REPLACED:
+    if stored.cause == causes.NOT_REPLACED:
         return found._replace(state="attention", summary=condition.message)
     return found
 
@@ -258,6 +265,9 @@ def _last_error(status: WorkspaceStatus, *, deleting: bool) -> str:
         return ""
     if not any(failures.operation == run.operation for failures in status.failures or ()):
         return ""  # The Job was interrupted, or stopped for an approval.
+    stored = stored_observations(status).get(condition_type(run.operation))
+    if stored is not None and stored.cause in causes.ENDS_BY_ITSELF:
+        return ""
     return f"the last {run.operation} failed: {run.error.summary or 'it reported no error'}"
 
 
@@ -293,6 +303,11 @@ def with_machine(own: Classification, machine: Object, now: datetime) -> Classif
     """
     found = classify_machine(machine, now)
     if found is None or own.state == "paused":
+        return own
+    if own.cause == causes.AWAITING_REPLACEMENT and (found.state, found.reason) == (
+        "failed",
+        causes.NODE_UNHEALTHY,
+    ):
         return own
     return min(own, found, key=_urgency)._replace(last_error=own.last_error)
 

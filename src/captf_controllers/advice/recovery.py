@@ -469,15 +469,14 @@ MOVE_BACK = _safe(
 )
 REMOVE_MOVED = Option(
     "remove the machine instead, take three steps. 1. Run the command below, which drains the Node. 2. Repeat captf "
-    'why until it reports "the last destroy failed". The drain has then ended, and nothing is destroyed. Only then '
-    "delete the VM on its new host. 3. Run the command with allow-missing from that report, which destroys the "
-    "machine's disks. Start with",
+    "why until it offers allow-missing. The drain has then ended, and nothing is destroyed. Only then delete the VM "
+    "on its new host. 3. Run the command with allow-missing, which destroys the machine's disks. Start with",
     _DELETE_OWNER,
     in_text=Option(
         "remove the machine instead, in three steps. First run the command below, which drains the Node. Then repeat "
-        'captf why until it reports "the last destroy failed". The drain has then ended, and nothing is destroyed. '
-        "Only then delete the VM on its new host. Finally, run the command with allow-missing from that report, "
-        "which destroys the machine's disks. Start with",
+        "captf why until it offers allow-missing. The drain has then ended, and nothing is destroyed. Only then "
+        "delete the VM on its new host. Finally, run the command with allow-missing, which destroys the machine's "
+        "disks. Start with",
         _DELETE_OWNER,
     ),
     when="can_replace",
@@ -490,15 +489,17 @@ DESTROY_MOVED = (
         when="in_backoff",
     ),
     Option(
-        f"{_DESTROY_REMAINING}, after you have deleted the VM and any copies of its disks on its new host "
-        "(otherwise the VM keeps running untracked, and can lose disks that it still uses)",
+        f"{_DESTROY_REMAINING}, after you have deleted the VM and any copies of its disks on its new host, or have "
+        "checked that it no longer exists (otherwise the VM keeps running untracked, and can lose disks that it "
+        "still uses)",
         _annotate(_ALLOW_MISSING),
+        setting=f"{_ALLOW_MISSING} (if the VM is deleted)",
     ),
 )
 
 # A resource that has another name
 
-_NAME_IS_BACK = "after you have renamed it back or its Node is Ready"
+_NAME_IS_BACK = "after you have restored its name"
 _DISOWN = "remove the resource from the state and leave it running, if it is someone else's"
 _AFTER_DISOWNING = "its Machine may then be replaced, which destroys its disks"
 KEEP_RENAMED = Option(

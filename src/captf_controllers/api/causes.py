@@ -12,10 +12,6 @@ ANNOTATION_ONLY: Final = "AnnotationOnly"
 #: The state is not the one that `captf state destroy` has shown.
 NOT_CONFIRMED: Final = "NotConfirmed"
 
-# WaitingForClusterOperation
-#: Other objects are testing new credentials before a first apply.
-AWAITING_WITNESS: Final = "AwaitingWitness"
-
 # DestructivePlanBlocked
 #: The plan deletes, replaces or forgets VMs that may be in use.
 ENDS_VMS: Final = "EndsVMs"
@@ -28,12 +24,27 @@ SHARED_INSTANCE: Final = "SharedInstance"
 #: A member does not work or cannot be removed, and only a user can change that.
 NOT_REPLACED: Final = "NotReplaced"
 
-# A failed apply, check or destroy
+# Missing resources and untested credentials. `missing.explanation` chooses among these.
+#: Other objects are testing new credentials for a Job.
+AWAITING_TEST: Final = "AwaitingCredentialTest"
+#: A missing resource counts as deleted after a wait of some minutes.
+AWAITING_RELEASE: Final = "AwaitingRelease"
+#: A MachineHealthCheck replaces a machine that misses resources, and whose Node is down.
+AWAITING_REPLACEMENT: Final = "AwaitingReplacement"
+#: An apply would create a missing resource again for a Machine that may be in use.
+MAY_BE_IN_USE: Final = "MayBeInUse"
+#: The Job may have looked in another account or region.
+RESOURCES_MISSING: Final = "ResourcesMissing"
+#: A missing VM may run on another host.
+MOVED: Final = "Moved"
 #: A resource has another name, and nothing shows whether it is still the object's own.
 RENAMED: Final = "Renamed"
+#: The causes for which the table of `missing.release` says Wait, those for which it says Ask, and both.
+ENDS_BY_ITSELF: Final = frozenset({AWAITING_TEST, AWAITING_RELEASE, AWAITING_REPLACEMENT, MAY_BE_IN_USE})
+ASKS_PERSON: Final = frozenset({RESOURCES_MISSING, MOVED, RENAMED})
+OF_MISSING: Final = ENDS_BY_ITSELF | ASKS_PERSON
 
 # A failed destroy
-RESOURCES_MISSING: Final = "ResourcesMissing"
 #: The module fails before a VM is refreshed, so the state may not list the volumes that are attached to it.
 NOT_REFRESHED: Final = "NotRefreshed"
 WOULD_FORGET: Final = "WouldForget"
@@ -60,9 +71,7 @@ STEP_REJECTED: Final = "StepRefused"
 #: The drain of a pool's member has lasted so long that it needs a person.
 DRAIN_BLOCKED: Final = "DrainBlocked"
 
-# Only `captf why` observes these, so they are never stored
-#: No Job finds the instance, although its Node has stayed Ready.
-MOVED: Final = "Moved"
+# Only `captf why` observes this, so it is never stored
 #: The machine belongs to a control plane that cannot replace it.
 IRREPLACEABLE: Final = "Irreplaceable"
 

@@ -6,7 +6,7 @@ from typing import Final
 
 from captf_controllers.api.annotations import AUTOSCALER_MAX_SIZE, AUTOSCALER_MIN_SIZE, KEEP_DATA
 from captf_controllers.api.conditions import FALSE, UNKNOWN
-from captf_controllers.json_paths import at, list_at, mapping_at, text_at
+from captf_controllers.json_paths import at, integer_at, list_at, mapping_at, text_at
 from captf_runtime.objects import Object
 
 #: The variable of the shipped VM modules that adds data disks.
@@ -22,12 +22,23 @@ _MIRRORS_OF_READY: Final = ("NodeReady", "NodeHealthy", "Ready")
 
 def fails_on_node(check: object, ready: str) -> bool:
     """Return whether a Machine fails the check if its Node's condition `Ready` stays `Unknown` or `False`."""
+    return node_timeout(check, ready) is not None
+
+
+def node_timeout(check: object, ready: str) -> int | None:
+    """Return the seconds after which such a Machine fails the check, or None if it does not."""
     of_node = {(type_, ready) for type_ in (_KUBELET_CONDITIONS if ready == UNKNOWN else ("Ready",))}
     of_machine = {(type_, ready) for type_ in _MIRRORS_OF_READY} | {("Available", FALSE)}
-    return bool(
-        of_node & _conditions(check, "unhealthyNodeConditions")
-        or of_machine & _conditions(check, "unhealthyMachineConditions")
+    timeouts = (
+        integer_at(one, "timeoutSeconds") or 0
+        for field, failing in (
+            ("unhealthyNodeConditions", of_node),
+            ("unhealthyMachineConditions", of_machine),
+        )
+        for one in list_at(check, "checks", field)
+        if (text_at(one, "type"), text_at(one, "status")) in failing
     )
+    return min(timeouts, default=None)
 
 
 def is_exposed_to_autoscaler(group: Object) -> bool:
@@ -61,7 +72,3 @@ def autoscaler_warning(group: Object, name: str) -> str:
 def has_data_disks(variables: object) -> bool:
     """Return whether these variables of a machine module add a data disk."""
     return any(list_at(variables, name) or mapping_at(variables, name) for name in DISK_VARIABLES)
-
-
-def _conditions(check: object, field: str) -> set[tuple[str, str]]:
-    return {(text_at(one, "type"), text_at(one, "status")) for one in list_at(check, "checks", field)}

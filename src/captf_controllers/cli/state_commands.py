@@ -28,6 +28,7 @@ from captf_controllers.observe.evidence import retained_by
 from captf_controllers.state.backups import BackupSet, list_backups, verify_backup
 from captf_controllers.state.descriptions import Resources, managed_resources
 from captf_controllers.state.lock import Lock, LockKind, read_lock
+from captf_controllers.state.missing import missing_in
 from captf_controllers.state.parsing import State, StateUnreadable, classify
 from captf_controllers.state.reader import fetch_state
 from captf_runtime.objects import annotations_of, format_time, name_of
@@ -43,12 +44,14 @@ def _print(output: str, document: object, lines: Iterable[str]) -> None:
 
 def list_addresses(connection: Connection, target: Target, *, output: str) -> None:
     """Print the address of every managed resource in the object's state. The output `wide` adds names and IDs."""
-    _, resources = _read(connection, Owner.of(object_or_retained(connection, target)))
+    state, resources = _read(connection, Owner.of(object_or_retained(connection, target)))
     if output != "wide":
         _print(output, list(resources), resources)
         return
-    rows = [("ADDRESS", "NAME", "ID")]
-    rows += ((address, one.name or "<none>", one.id or "<none>") for address, one in resources.items())
+    rows = [["ADDRESS", "NAME", "ID"]]
+    rows += ([address, one.name or "<none>", one.id or "<none>"] for address, one in resources.items())
+    if missing := {one.address: one_line(one.since) or "<unknown>" for one in missing_in(state).entries}:
+        rows = [[*rows[0], "MISSING SINCE"], *([*row, missing.get(row[0], "<none>")] for row in rows[1:])]
     for line in table([[Span(cell) for cell in row] for row in rows]):
         click.echo(as_text(line))
 

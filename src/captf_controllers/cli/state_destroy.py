@@ -43,6 +43,7 @@ from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.observe.holds import DIGEST_PREFIX
 from captf_controllers.observe.orphaned_states import is_unfinished_destroy
 from captf_controllers.state.backups import fetch_backup, list_backups
+from captf_controllers.state.missing import missing_in
 from captf_controllers.state.parsing import State, StateUnreadable, assemble, parse_payload
 from captf_controllers.state.reader import read_digest, read_state
 from captf_runtime.client import Client, Forbidden, NotFound
@@ -105,15 +106,19 @@ def _prepare(connection: Connection, target: Target, *, skip_nodes: bool) -> _Re
     _check_credentials(client, namespace, inputs)
     search = UserSearch(client, owner, retained.cluster, state, retained.inventory.resources)
     _check_unused(search, skip_nodes=skip_nodes)
-    return _Request(tuple(_preview(retained)), _manifest(client, retained, state, inputs, digest), unfinished)
+    return _Request(
+        tuple(_preview(retained, state)), _manifest(client, retained, state, inputs, digest), unfinished
+    )
 
 
-def _preview(retained: Retained) -> Iterator[str]:
+def _preview(retained: Retained, state: State) -> Iterator[str]:
     yield f"The retained state of {retained.kind} {retained.namespace}/{retained.name} will be destroyed."
     yield f"Resources ({retained.inventory.source}):"
     yield from (f"  {line}" for line in retained.inventory.lines())
     if not retained.inventory.known:
         yield "The deletion will be held until you restore that backup with captf state restore."
+    if any(entry.is_vm and entry.machine for entry in missing_in(state).entries):
+        yield "A Job has missed a VM, and no Machine shows whether it runs. Unless the destroy finds it, it asks you."
     yield "Warning: no Node is drained, and the data on these resources is lost."
     yield "Make sure that no other management cluster or Terraform configuration has taken them over."
 

@@ -9,6 +9,7 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api.workspace import DeletionPolicy
 from captf_controllers.capi.node_health import is_machine_draining, waiting_for_drain
 from captf_controllers.jobs.history import backoff_remaining
+from captf_controllers.missing.explanation import Explanation
 from captf_controllers.observe.evidence import Dependent, Evidence, Subject, find_failed_destroy
 from captf_controllers.observe.holds import CheckedState, StateHold, may_list_resources
 from captf_controllers.observe.previous import FailedJob
@@ -46,6 +47,8 @@ class Facts:
     failed_destroy: FailedJob | None = None
     #: The last destroy could not find resources, which may exist in another cloud account or region.
     resources_missing: bool = False
+    #: What that stop waits for now. Only the manager knows it.
+    missing: Explanation | None = None
     #: The seconds until the next destroy may start, and the same point in time in RFC 3339 format.
     destroy_backoff: float = 0.0
     next_attempt: str = ""

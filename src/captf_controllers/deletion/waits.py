@@ -249,10 +249,12 @@ def for_backoff(facts: Facts) -> Wait:
     failed = facts.failed_destroy or _UNKNOWN_FAILURE
     # A Job that misses resources can also reach its deadline. That reason has its own recovery options.
     misses_resources = facts.resources_missing and failed.reason == reasons.DESTROY_FAILED
-    cause = causes.RESOURCES_MISSING if misses_resources and failed.cause != causes.RENAMED else failed.cause
-    condition = _failure(
-        failed.reason, failed.error, failed.name, cause, moved_providers=failed.moved_providers
-    )
+    cause, error = failed.cause, failed.error
+    if misses_resources and facts.missing is not None:
+        cause, error = facts.missing.cause, facts.missing.after(error)
+    elif misses_resources and cause not in causes.OF_MISSING:
+        cause = causes.RESOURCES_MISSING
+    condition = _failure(failed.reason, error, failed.name, cause, moved_providers=failed.moved_providers)
     context = {**deletion_context(facts, abandonable=failed.permits_abandon), "in_backoff": True}
     retry = next_attempt(facts.next_attempt)
     return wait(facts.subject, "DeletingBackoff", facts.destroy_backoff, condition, context, retry)

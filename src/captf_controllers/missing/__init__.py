@@ -5,5 +5,5 @@ or a wrong account or region. A Job therefore lists such a resource in the state
 
 * `release` is the table that decides. `situation` collects its facts, and `check_series` counts a pool's checks.
 * `settings` and `tested_credentials` show whether a Job has a doubt. `credential_tests` asks for a test.
-* `requests` passes all of that to a Job.
+* `requests` passes all of that to a Job, and `explanation` describes the verdicts to users.
 """

@@ -131,4 +131,4 @@ def _waiting_for(owners: Sequence[Owner]) -> Blocker:
         f"cloud account and region. To see its progress, run captf why {first.kind.lower()} {first.name} "
         f"-n {first.namespace}"
     )
-    return Blocker(reasons.WAITING_FOR_CLUSTER_OPERATION, text, delays.LAG, cause=causes.AWAITING_WITNESS)
+    return Blocker(reasons.WAITING_FOR_CLUSTER_OPERATION, text, delays.LAG, cause=causes.AWAITING_TEST)

@@ -24,17 +24,20 @@ Action = Literal["Release", "Wait", "Ask"]
 class Row(Enum):
     """The rows of the table in their order, each with its action and the words "The missing resource …"."""
 
-    ALLOWED = "Release", "is covered by allow-missing"
-    IN_USE = "Wait", "would be created again for a Machine that may be in use"
-    EARLIER_RELEASE = "Ask", "may be on another host or in another account, according to an earlier release"
+    ALLOWED = "Release", "is covered by allow-missing or an approved plan"
+    IN_USE = "Wait", "would be created again for a Machine that may be in use, unless it holds nothing"
+    EARLIER_RELEASE = "Ask", "may be on another host or in another account, according to CAPTF 0.12 or older"
     UNCONFIRMED = "Ask", "is not confirmed"
     NOTHING_FOUND = "Ask", "belongs to a terminating TerraformCluster that misses everything"
     NO_MACHINE = "Ask", "is a VM whose Machine is gone"
     OUTLIVED = "Ask", "is a VM whose Node was alive ten minutes after the first miss"
     RENAMED = "Ask", "has another name, and its Node was alive after the first miss"
-    ALIVE = "Wait", "is a VM whose Node is alive"
-    RECENT = "Wait", "was first missed, or is a VM whose Node was alive, within the last three minutes"
-    UNCHECKED = "Ask", "would be created again by a pool without Machines whose checks fail"
+    ALIVE = "Wait", "is a VM whose Node is Ready"
+    RECENT = "Wait", "was first missed under three minutes ago, or is a VM whose Node was alive that recently"
+    UNCHECKED = (
+        "Ask",
+        "would be created again by a pool without Machines whose checks still fail after ten minutes",
+    )
     NOT_LOST = "Wait", "would be created again by a pool without Machines, and is not lost yet"
     DELETED = "Release", "counts as deleted"
 

@@ -14,10 +14,12 @@ from captf_controllers.api.workspace import Initialization
 from captf_controllers.capi.node_health import node_name, waiting_for_drain
 from captf_controllers.contract.outputs import Health, health_observation
 from captf_controllers.jobs.fallback import FALLBACK_NOTE
+from captf_controllers.missing.explanation import explain_verdict
 from captf_controllers.missing.release import Verdict
 from captf_controllers.pool.member_facts import PoolFacts, has_instance, is_omitted
 from captf_controllers.pool.member_view import MemberView
 from captf_controllers.pool.scaling_and_rollout import Member
+from captf_controllers.status.conditions import sentence
 from captf_controllers.status.observation import Observation
 from captf_controllers.text import join_first
 from captf_runtime.objects import (
@@ -165,8 +167,8 @@ def describe_unanswered(member: Object, job: str) -> str:
 
 
 def _describe_unreleased(view: MemberView, verdict: Verdict) -> str:
-    resource = f"a missing resource that {verdict.row.description}"
-    waits = f"Member {view.name} is drained, but its destroy waits for {resource}"
+    row = explain_verdict("its missing resource", verdict).text
+    waits = f"Member {view.name} is drained, but a Job cannot find all of its resources. {sentence(row)}"
     if not verdict.needs_person:
         return waits
     target = "terraformmachinepoolmachine", namespace_of(view.obj), view.name
@@ -182,9 +184,13 @@ def _describe_doubt(view: MemberView) -> str:
     if view.pool.has_only_fallback_outputs(view.name):
         return f"The pool's module reports no running instance of member {view.name}. {FALLBACK_NOTE}"
     missed = f"The last check did not find the instance of member {view.name}"
-    if view.available_at is None:
-        return f"{missed}. The member is replaced if a check three minutes later agrees, and its Node is down"
-    return f"{missed}, but its Node is Ready. Applies leave the member out until the instance is found"
+    if verdict := view.pool.unreleased.get(view.name):
+        missed += f". {sentence(explain_verdict('its missing resource', verdict).text)}"
+        if verdict.needs_person:
+            return f"{missed}. Move or rename the VM back, or delete the Machine"
+    if view.may_have_data:
+        return missed
+    return f"{missed}. The member is replaced if its Node is down and a later check agrees"
 
 
 def _waiting_for_destroy(view: MemberView) -> str:

@@ -7,6 +7,7 @@ from tests.integration.cli.machines import DELETE, add_joined, findings
 from tests.support.class_clusters import DISKS, STARTUP_ONLY, autoscaled, node_check
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM, Harness
+from tests.support.health_checks import add_health_check, define
 from tests.support.node_reports import KIND, NODE, condition, report_node, set_owner_status
 
 from captf_controllers.api.annotations import SKIP_DRAIN, SKIP_REMEDIATION, SKIP_VOLUME_DETACH
@@ -17,7 +18,7 @@ from captf_controllers.api.kinds import (
     MACHINE_POOL,
     TERRAFORM_MACHINE,
 )
-from captf_controllers.api.labels import CLUSTER_NAME, DEPLOYMENT_NAME, POOL_NAME
+from captf_controllers.api.labels import DEPLOYMENT_NAME, POOL_NAME
 from captf_controllers.observe.exemptions import HAS_DATA
 from captf_runtime.objects import Kind, Object
 from captf_runtime.testing.faults import Match, forbidden
@@ -25,26 +26,6 @@ from captf_runtime.testing.faults import Match, forbidden
 SILENT = node_check("Ready", "Unknown")
 NOT_REPLACED = "1 machine is down and is not replaced automatically"
 BLOCKED = "the limit on unhealthy workers blocks their replacement"
-
-
-def define(harness: Harness, kind: Kind) -> None:
-    definition = {
-        "group": kind.group,
-        "scope": "Namespaced",
-        "names": {"kind": kind.kind, "plural": kind.plural},
-        "versions": [{"name": kind.version, "served": True, "storage": True}],
-    }
-    harness.server.apply_definition({"metadata": {"name": kind.resource}, "spec": definition})
-
-
-def add_health_check(
-    harness: Harness, spec: Object, targets: tuple[str, ...] = ("m1",), **status: object
-) -> None:
-    kind = MACHINE_HEALTH_CHECK
-    define(harness, kind)
-    metadata = {"name": "prod-workers", "labels": {CLUSTER_NAME: "prod"}}
-    check = {"metadata": metadata, "spec": spec, "status": {"targets": list(targets), **status}}
-    harness.client.create(kind, check, TEAM)
 
 
 def by_title(captf: CommandLine, target: str = "tfc/prod") -> dict[str, Object]:

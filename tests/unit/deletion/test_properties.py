@@ -29,6 +29,7 @@ from captf_controllers.ledger.marks import ACCEPT_STATE, START_FRESH
 from captf_controllers.ledger.model import Ledger
 from captf_controllers.ledger.stored_inputs import DurableInputs
 from captf_controllers.ledger.unfinished import Progress
+from captf_controllers.missing.explanation import Explanation
 from captf_controllers.observe.evidence import (
     NO_INPUTS,
     TERMINATING,
@@ -162,6 +163,7 @@ def all_facts() -> st.SearchStrategy[Situation]:
         failed_creations=st.sampled_from(((), ("module.role.aws_instance.node",))),
         failed_destroy=st.none() | failures,
         resources_missing=st.booleans(),
+        missing=st.none() | st.builds(Explanation, st.sampled_from(sorted(causes.ASKS_PERSON))),
         destroy_backoff=st.just(0.0) | st.floats(0.001, 600),
         next_attempt=st.sampled_from(("", "2026-09-25T12:01:00Z")),
     ).map(make_consistent)

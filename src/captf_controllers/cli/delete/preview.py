@@ -27,6 +27,8 @@ from captf_controllers.ledger.data_disks import MembersWithDisks
 from captf_controllers.observe.config import resolve_config
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.state.descriptions import Resources
+from captf_controllers.state.missing import missing_in
+from captf_controllers.text import join_limited
 from captf_runtime.objects import Object, is_deleting, labels_of, owner_references
 
 #: With "none", the object has no resources of its own.
@@ -128,7 +130,7 @@ def predict(selection: Selection, stored: Stored) -> Effect:
         complete=evidence.state_hold is None and operation not in ("apply", "restore"),
         data_disks=() if action == "none" else _with_data_disks(evidence, member),
         hold=hold,
-        warning="" if hold else _warning(evidence),
+        warning="" if hold else _warning(evidence, member),
     )
 
 
@@ -192,12 +194,16 @@ def _hold(selection: Selection, evidence: Evidence, step: Step) -> str:
     return ""
 
 
-def _warning(evidence: Evidence) -> str:
+def _warning(evidence: Evidence, member: str) -> str:
     job = evidence.status.active_job
     if job is not None and job.operation == "apply":
         return f"Job {job.name} finishes first, and may create more resources."
     status = classify(evidence.obj, evidence.status)
-    return f"it needs attention: {status.summary}" if status.needs_person else ""
+    if status.needs_person:
+        return f"it needs attention: {status.summary}"
+    if missing := [one.address for one in missing_in(evidence.state).entries if member in ("", one.machine)]:
+        return f"a Job cannot find {join_limited(missing, 120)}, so the destroy may wait some minutes, or ask you."
+    return ""
 
 
 def _with_data_disks(evidence: Evidence, member: str) -> tuple[str, ...]:
