@@ -6,12 +6,14 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Literal
 
+from tests.chaos.cloud import PROVIDER
 from tests.chaos.job_histories.platform import Platform, Resource, attributes_in
 
-from captf_controllers.runner.plan.not_found_verification import Step, Stop, Verification
+from captf_controllers.runner.missing import states
+from captf_controllers.runner.missing.judgement import Judgement, judge, with_creations
+from captf_controllers.runner.missing.verification import Verification
 from captf_controllers.runner.plan.refresh_result import RefreshResult
 from captf_controllers.runner.plan.summary import NO_CHANGES
-from captf_controllers.runner.plan.verification_result import verification_result
 from captf_runtime.objects import Object
 
 Operation = Literal["refresh", "apply", "destroy"]
@@ -29,8 +31,10 @@ class Job:
         state: the stored state.
         is_in_account: whether its settings select the account and region of the resources.
         reached: the addresses that the refresh reads before the module fails, or None if the module works.
+        removed_members: the members that an apply replaces, because its inputs no longer have them.
         responses: what the provider has read, by address. None means "not found".
         acted_on: the resources for whose ID Terraform has requested an update or a deletion.
+        reported: the addresses that the Job's result names as not found.
     """
 
     op: Operation
@@ -39,9 +43,11 @@ class Job:
     state: Object
     is_in_account: bool
     reached: Collection[str] | None = None
+    removed_members: Collection[str] = ()
     responses: dict[str, Object | None] = field(default_factory=dict)
     acted_on: list[Resource] = field(default_factory=list)
-    report: Object = field(default_factory=dict)
+    reported: set[str] = field(default_factory=set)
+    judgement: Judgement = field(default_factory=Judgement)
     succeeded: bool = False
 
     def run(self) -> None:
@@ -53,59 +59,62 @@ class Job:
 
     def _check(self) -> None:
         """Imitate `checks.refresh`."""
-        refreshed = self._refresh().with_outputs(NO_CHANGES)
-        self._verify(refreshed)
-        self.state = refreshed.state_after_check("") or self.state
+        refreshed = self._verified_refresh().with_outputs(NO_CHANGES)
+        if not refreshed.not_found:
+            self.state = dict(refreshed.after)
+            return
+        request = self.verification.request
+        has_ready_node = request.machine in request.ready
+        stored = states.after_check(refreshed, self.judgement.listed, has_ready_node=has_ready_node)
+        self.state = stored or self.state
 
     def _apply(self) -> None:
-        """Imitate `Run.plan` and an apply without an approval, which creates each missing resource again."""
-        refreshed = self._refresh()
-        if self._verify(refreshed) == Step.REMOVE_RENAMED:
-            self._apply()
-            return
-        attributes = attributes_in(refreshed.after)
-        for address, resource in [*self.platform.resources.items()]:
-            if address in attributes:
-                self.acted_on.append(resource)
-            else:
-                attributes[address] = self.platform.create(resource.block, resource.node).read()
-        self.state = self.platform.state_with(self.state, attributes)
+        """Imitate a pool's apply without an approval. It creates each missing resource of its members again."""
+        refreshed = self._verified_refresh()
+        found = attributes_in(refreshed.after)
+        left_out = self.judgement.left_out
+        stored = attributes_in(self.state)
+        resources = [one for one in self.platform.resources.values() if one.address in stored]
+        planned = [one for one in resources if one.key not in left_out]
+        staying = [one for one in planned if one.key not in self.removed_members]
+        created_again = [one for one in staying if one.address not in found]
+        providers = [PROVIDER] if created_again or self.removed_members else []
+        self.judgement = with_creations(self.verification, self.judgement, providers)
+        self._end_if_stopped()
+
+        self.acted_on += [one for one in planned if one.address in found]
+        created = [self.platform.create(one.block, one.node) for one in created_again]
+        for _ in self.removed_members:
+            created += self.platform.add_member()
+        kept = [one.address for one in resources if one.key in left_out]
+        attributes = {address: found.get(address) for address in (*kept, *(one.address for one in staying))}
+        attributes |= {one.address: one.read() for one in created}
+        applied = self.platform.state_with(self.state, attributes)
+        applied["resources"] = refreshed.put_back(applied, kept)
+        self.state = states.after_partial_apply(applied, self.judgement.listed, left_out) or applied
 
     def _destroy(self) -> None:
-        """Imitate `destroy.destroy`."""
-        planned, addresses = self._plan_destroy()
-        self.acted_on += [self.platform.resources[address] for address in addresses]
+        """Imitate `destroy.destroy`. After a failed refresh, it deletes every resource of the state by its ID."""
+        refreshed = self._verified_refresh()
+        planned = self.state if refreshed.has_failed else refreshed.after
+        self.acted_on += [self.platform.resources[address] for address in attributes_in(planned)]
         self.state = self.state | {"resources": [], "outputs": {}}
-        if stop := self.verification.kept_by_destroy(planned):
-            self.state = planned.put_back_into(self.state) or self.state
-            raise JobStoppedError(stop.message)
 
-    def _plan_destroy(self) -> tuple[RefreshResult, Collection[str]]:
-        """Return the verified refresh, and the addresses that the plan deletes."""
-        if self.reached is not None:
-            return self._plan_after_partial_refresh(self.reached)
+    def _verified_refresh(self) -> RefreshResult:
+        """Imitate `Run.verify`, and the callers that plan again after it has stored the list."""
         refreshed = self._refresh()
-        if self.verification.ready and refreshed.missing:
-            refreshed = refreshed.with_outputs(NO_CHANGES)
-        if self._verify(refreshed) == Step.REMOVE_RENAMED:
-            return self._plan_destroy()
-        return refreshed, attributes_in(refreshed.after)
+        self.judgement = judgement = judge(self.verification, refreshed, self.op)
+        self.reported.update(judgement.missed)
+        if judgement.must_store:
+            self.state = states.with_list(self.state, judgement.listed, without=judgement.spared)
+        self._end_if_stopped()
+        return self._verified_refresh() if judgement.must_store else refreshed
 
-    def _plan_after_partial_refresh(self, reached: Collection[str]) -> tuple[RefreshResult, Collection[str]]:
-        verification = self.verification
-        partial = self._refresh()
-        read = partial.found.keys() & reached
-        planned = RefreshResult.of(self.state, self.state, verification.history)
-        planned = verification.without_refresh(planned, read, partial.new_names)
-        if verification.next_step(planned) in (Step.PROCEED, Step.REMOVE_RENAMED):
-            planned = verification.with_reused_ids(planned, partial)
-        planned = planned.with_unread(read.union(partial.missing))
-        step = self._verify(planned)
-        if step == Step.REMOVE_RENAMED:
-            return self._plan_destroy()
-        if step == Step.REQUIRE_REFRESH or planned.found_vms & planned.unread:
-            raise JobStoppedError("it needs a refresh")
-        return planned, attributes_in(self.state)
+    def _end_if_stopped(self) -> None:
+        if self.judgement.stop:
+            raise JobStoppedError(self.judgement.stop.message)
+        if self.judgement.unread_vms:
+            raise JobStoppedError("it cannot refresh a VM")
 
     def _refresh(self) -> RefreshResult:
         """Read the resources. One that a failed refresh does not reach keeps its stored attributes."""
@@ -115,17 +124,5 @@ class Job:
                 resource = self.platform.resources[address]
                 self.responses[address] = resource.read() if self.is_in_account else None
         attributes = {address: self.responses.get(address, one) for address, one in stored.items()}
-        after = self.platform.state_with(self.state, attributes)
-        return RefreshResult.of(self.state, after, self.verification.history)
-
-    def _verify(self, refreshed: RefreshResult) -> Step:
-        """Imitate `Run.verify`, and the callers that list a first miss in the state."""
-        self.report = verification_result(self.verification, refreshed)
-        step = self.verification.next_step(refreshed, is_check=self.op == "refresh")
-        if isinstance(step, Stop):
-            if step.is_first_miss:
-                self.state = refreshed.list_missing_in(self.state)
-            raise JobStoppedError(step.message)
-        if step == Step.REMOVE_RENAMED:
-            self.state = refreshed.remove_renamed_from(self.state)
-        return step
+        refreshed = RefreshResult.of(self.state, self.platform.state_with(self.state, attributes))
+        return refreshed if self.reached is None else refreshed.failed_after(self.reached)

@@ -1,31 +1,25 @@
 """What the manager remembers about one object, and the request that it builds for the next Job.
 
-It imitates `verification.requests` and `reconcile.missing_tracking`, which need an API server, and keeps the real
-`MissingRecord`. It has no restores and no pauses, and never accepts a new name because the Node has stayed Ready.
+It imitates `missing.situation` and `missing.requests`, which need an API server, and asks the real table. It has no
+restores and no pauses.
 """
 
 from __future__ import annotations
 
-from datetime import datetime
+from collections.abc import Collection
 from typing import NamedTuple
 
-import msgspec
 from tests.chaos.cloud import PROVIDER
 from tests.chaos.job_histories.jobs import Job, Operation
-from tests.chaos.job_histories.platform import START, Platform
+from tests.chaos.job_histories.platform import POOL, Platform
 
-from captf_controllers.api.annotations import SKIP_REMEDIATION
-from captf_controllers.jobs.verification_report import VerificationReport
-from captf_controllers.json_paths import list_at
-from captf_controllers.ledger import stored_inputs
-from captf_controllers.ledger.missing import MissingRecord
-from captf_controllers.observe.exemptions import is_protected
-from captf_controllers.runner.plan.missing import History, MissingResource, Stage, encode_history, resource_id
-from captf_controllers.runner.plan.not_found_verification import Verification
-from captf_controllers.runner.plan.summary import MISSING_OUTPUT
-from captf_controllers.runner.plan.verification_request import PodCredentials, parse_verification
-from captf_controllers.verification.protocol import VerificationRequest
-from captf_runtime.objects import Object
+from captf_controllers.missing.check_series import CheckSeriesStore
+from captf_controllers.missing.release import Facts, Verdict, decide, is_lost
+from captf_controllers.runner.missing.entries import Entry
+from captf_controllers.runner.missing.states import list_in
+from captf_controllers.runner.missing.verification import PodCredentials, Verification
+from captf_controllers.runner.protocol.verification import VerificationRequest
+from captf_runtime.objects import Object, format_time
 
 _SALT = "salt"
 
@@ -44,111 +38,98 @@ class Settings(NamedTuple):
 
 def listed_in(state: Object) -> list[str]:
     """Return the addresses that a state lists as missing."""
-    return [*map(str, list_at(state, "outputs", MISSING_OUTPUT, "value", "addresses"))]
+    return [entry.address for entry in list_in(state).entries]
+
+
+def noted_by(request: VerificationRequest, state: Object) -> set[str]:
+    """Return the addresses in the note that the manager writes before an apply or a destroy."""
+    released = (entry.address for entry in list_in(state).entries if entry.digest in request.released)
+    return {*released, *request.noted}
 
 
 class Manager:
     def __init__(self, platform: Platform) -> None:
         self.platform = platform
-        self.witnessed = Settings()
-        self.missing = MissingRecord("suffix")
-        self.accepted: list[stored_inputs.TestedAccess] = []
-        #: The start of the newest successful check.
-        self.checked = START
+        #: The settings that last found the resources.
+        self.verified = Settings()
+        #: The hash of the tested credentials, by Job environment.
+        self.tested: dict[str, str] = {}
+        #: The members of a pool whose Machine is terminating.
+        self.terminating: set[str] = set()
+        self.checks = CheckSeriesStore()
+        self.record_test(self.verified)
 
-    def accept(self, settings: Settings, group: datetime | None = None) -> None:
-        """Record that a witness has found its resources. It is in the object's account unless it has a `group`."""
-        fingerprint = settings.credentials.fingerprint(_SALT)
-        access = stored_inputs.TestedAccess(settings.environment, _SALT, fingerprint, (PROVIDER,), group)
-        self.accepted.append(access)
+    def record_test(self, settings: Settings) -> None:
+        """Record that this object, or another one of its cluster, has found its resources."""
+        self.tested[settings.environment] = settings.credentials.fingerprint(_SALT)
 
-    def noted(self, state: Object) -> set[str]:
-        """Return the `resource_id` of each resource in the note of an apply or a destroy."""
-        unread = map(str, list_at(state, "outputs", MISSING_OUTPUT, "value", "unread"))
-        return {*map(resource_id, (*listed_in(state), *unread)), *self.missing.items}
+    def verdicts(self, op: Operation, state: Object, in_use: Collection[str] = ()) -> dict[Entry, Verdict]:
+        now, nodes = self.platform.now, self.platform.nodes
+        return {
+            entry: decide(
+                entry,
+                Facts(
+                    is_in_use=entry.machine in in_use,
+                    is_destroyed_with_cluster=op == "destroy" and self.platform.module.kind == "cluster",
+                    alive_until=(nodes[entry.machine].down_since or now) if entry.machine else None,
+                ),
+                now,
+            )
+            for entry in list_in(state).entries
+        }
+
+    def removed_members(self, state: Object) -> set[str]:
+        """Return the members that leave a pool's inputs. A terminating one stays until its release."""
+        verdicts = self.verdicts("destroy", state)
+        return self.terminating - {entry.machine for entry in verdicts if not verdicts[entry].is_released}
 
     def verification(self, op: Operation, settings: Settings, state: Object) -> Verification:
-        """Imitate `requests._for_every_job`, and return what the pod reads from that request."""
-        module, nodes = self.platform.module, self.platform.nodes
+        """Return what the pod reads from the request of a new Job."""
+        kind, nodes = self.platform.module.kind, self.platform.nodes
         changed = {
-            "jobs": settings.environment != self.witnessed.environment,
-            "variables.region": settings.variable != self.witnessed.variable,
+            "jobs": settings.environment != self.verified.environment,
+            "variables.region": settings.variable != self.verified.variable,
         }
-        ready = tuple(name for name, node in nodes.items() if node.is_ready or self.missing.has_moved)
+        in_use = nodes.keys() - self.removed_members(state) if op == "apply" else ()
+        verdicts = {} if op == "refresh" else self.verdicts(op, state, in_use)
+        tested = self.tested.get(settings.environment)
         request = VerificationRequest(
-            _SALT,
-            {},
-            credentials=self.witnessed.credentials.fingerprint(_SALT),
-            changed=tuple(name for name in changed if changed[name]),
-            accepted=tuple(one for one in self.accepted if one.source == settings.environment),
-            ready=ready,
-            exempt=tuple(name for name in nodes if name not in ready and self._is_protected(name, op)),
-            history=encode_history(self._history(state)),
-            noted=None if op == "refresh" else tuple(self.noted(state)),
-            must_find_any=op == "destroy" and module.kind == "cluster",
+            salt=_SALT,
+            now=format_time(self.platform.now),
+            has_resources=True,
+            has_instances=kind != "cluster",
+            machine=min(nodes) if kind == "machine" else "",
+            member_prefix=POOL if kind == "pool" else "",
+            changed=[name for name in changed if changed[name]],
+            tested={PROVIDER: (_SALT, tested)} if tested else {},
+            ready=[name for name, node in nodes.items() if node.is_ready],
+            in_use=sorted(in_use),
+            released=[entry.digest for entry, verdict in verdicts.items() if verdict.is_released],
+            asked=[entry.digest for entry, verdict in verdicts.items() if verdict.needs_person],
+            noted=list_in(state).unread if op == "destroy" else (),
         )
-        return parse_verification(msgspec.json.decode(msgspec.json.encode(request)), settings.credentials)
+        return Verification.of(request, settings.credentials)
 
     def record(self, job: Job, settings: Settings) -> None:
-        """Imitate `results.values_witnessed`, `results.newly_accepted` and `missing_tracking._after_newest_job`."""
-        report, now = msgspec.convert(job.report, VerificationReport), self.platform.now
-        if job.succeeded and (job.op == "apply" or not report.unaccepted):
-            self.witnessed = settings
-        if report.witnessed:
-            self.accept(settings)
-        if job.succeeded and job.op == "refresh":
-            self.checked = now
-        if self.platform.module.kind != "machine":
+        """Imitate `OutcomeRecorder` and `missing_resources.record_checks`."""
+        report, now = job.judgement.report, self.platform.now
+        if job.succeeded if job.op == "apply" else report.has_found_resources:
+            self.verified = settings
+        if report.tested:
+            self.record_test(settings)
+        if job.op == "apply" and job.succeeded:
+            self.terminating.difference_update(job.removed_members)
+        if job.op != "refresh" or self.platform.module.kind != "pool":
             return
-        if report.providers is None:
-            if report.instance_flags:
-                self.missing = self.missing.after_failed_refresh(report.instance_flags, now, now)
-        elif report.may_be_from_another_account:
-            self.missing = self.missing.after_unaccepted_job(report.instance_flags, now)
+        if report.is_complete and job.reported:
+            self.checks.add(POOL, now, now)
         else:
-            if report.is_confirmed is False:
-                self.missing = self.missing.with_unconfirmed(report.instance_flags)
-            self.missing = self.missing.after_job(
-                report.instance_flags, now, now, is_conclusive=report.is_conclusive
-            )
+            self.checks.end(POOL)
+        self._delete_machines_of_lost_vms(job.state)
 
-    def observe(self, state: Object) -> None:
-        """Imitate `missing_tracking.record_missing_of_state`, which every reconcile calls."""
-        now, missing, listed = self.platform.now, self.missing, listed_in(state)
-        if self.platform.module.kind == "pool":
-            returned = {resource_id(name): since for name, since in self._returned_members().items()}
-            self.missing = missing.with_returns(returned, self.checked) if listed else MissingRecord("suffix")
-        elif self.platform.module.kind == "machine":
-            (node,) = self.platform.nodes.values()
-            missing = missing.including(map(resource_id, listed), self.checked, now)
-            has_returned = missing.node_has_returned(node.ready_since)
-            returned = dict.fromkeys(missing.items, node.ready_since) if has_returned else {}
-            missing = missing.with_returns(returned, self.checked)
-            self.missing = missing.with_node(is_ready=node.is_ready, observed_since=START, now=now)
-
-    def _is_protected(self, member: str, op: Operation) -> bool:
-        """Imitate `requests._exempt_members`. A destroy follows the deletion of the Machines."""
-        module = self.platform.module
-        metadata = {"annotations": {SKIP_REMEDIATION: ""} if module.is_exempt else {}}
-        machine = {"metadata": metadata, "status": {"nodeRef": {"name": member}}}
-        return op != "destroy" and is_protected(machine, has_disks=module.has_data)
-
-    def _returned_members(self) -> dict[str, datetime]:
-        nodes = self.platform.nodes.values()
-        return {
-            one.name: one.ready_since for one in nodes if one.ready_since and one.ready_since > self.checked
-        }
-
-    def _history(self, state: Object) -> History:
-        """Imitate `JobFacts.history`."""
-        if self.platform.module.kind == "machine":
-            (node,) = self.platform.nodes.values()
-            return self.missing.history(node.ready_since)
-        history = {}
-        for address in listed_in(state):
-            member = self.platform.resources[address].key
-            if member in self._returned_members():
-                history[resource_id(address)] = MissingResource(Stage.MISSING, accepts_new_name=True)
-            elif self.missing.node_was_back(resource_id(member)):
-                history[resource_id(address)] = MissingResource(Stage.MISSING, node_was_back=True)
-        return history
+    def _delete_machines_of_lost_vms(self, state: Object) -> None:
+        if self.platform.module.is_exempt:
+            return
+        for entry, verdict in self.verdicts("destroy", state).items():
+            if entry.is_vm and is_lost(verdict, self.checks.get(POOL)):
+                self.terminating.add(entry.machine)

@@ -19,6 +19,7 @@ from captf_runtime.objects import Object
 VM_TYPES = TYPE_WITH_MAC, "hv_vm", "acme_box"
 UNKNOWN_TYPE = VM_TYPES[-1]
 DISK = "hv_disk.data"
+POOL = "workers"
 START = datetime(2026, 1, 1, tzinfo=UTC)
 
 
@@ -29,15 +30,13 @@ class Module:
     Attributes:
         reads_vm: whether a machine's outputs follow its VM. Otherwise they are generated from its name.
         has_gateway: whether a machine has a second VM, which runs no Node.
-        has_data: whether the disks of a pool's members are data disks.
-        is_exempt: whether a user has exempted a pool's Machines from remediation.
+        is_exempt: whether a pool's Machines are exempt from health checks, because of data disks or by a user.
     """
 
     kind: Literal["cluster", "machine", "pool"]
     vm_type: str
     reads_vm: bool = True
     has_gateway: bool = False
-    has_data: bool = False
     is_exempt: bool = False
 
 
@@ -46,17 +45,17 @@ class Node:
     """A Node as Cluster API reports it.
 
     Attributes:
-        ready_since: None while it is not Ready.
+        down_since: None while it is Ready.
         ready_until: when Cluster API notices that its VM has stopped, or None while the VM runs.
     """
 
     name: str
-    ready_since: datetime | None = START
+    down_since: datetime | None = None
     ready_until: datetime | None = None
 
     @property
     def is_ready(self) -> bool:
-        return self.ready_since is not None
+        return self.down_since is None
 
 
 @dataclass
@@ -109,13 +108,24 @@ class Platform:
         self.now = START
         self.resources: dict[str, Resource] = {}
         self._numbers = itertools.count(100)
-        names = {"cluster": [], "machine": ["m1"], "pool": ["workers-bbbbb", "workers-ccccc"]}[module.kind]
-        self.nodes = {name: Node(name) for name in names}
-        blocks = [f"{module.vm_type}.node", DISK]
-        if module.has_gateway:
-            blocks.append(f"{module.vm_type}.gateway")
-        for node, block in itertools.product([*self.nodes.values()] or [None], blocks):
-            self.create(block, node)
+        self._member_names = (f"{POOL}-{letter * 5}" for letter in "bcdfghjklmnpqrstvwxz")
+        self.nodes: dict[str, Node] = {}
+        if module.kind == "pool":
+            self.add_member()
+            self.add_member()
+        else:
+            self._create_all(Node("m1") if module.kind == "machine" else None)
+
+    def add_member(self) -> list[Resource]:
+        return self._create_all(Node(next(self._member_names)))
+
+    def _create_all(self, node: Node | None) -> list[Resource]:
+        if node:
+            self.nodes[node.name] = node
+        blocks = [f"{self.module.vm_type}.node", DISK]
+        if self.module.has_gateway:
+            blocks.append(f"{self.module.vm_type}.gateway")
+        return [self.create(block, node) for block in blocks]
 
     def new_value(self) -> str:
         return str(next(self._numbers))
