@@ -1,7 +1,8 @@
 """Recognizes a registry's response that it does not have an image.
 
 Kubernetes reports that response with the same reasons as a rate limit, a denied login or an outage. Only the container
-runtime's text differs. An unknown text never counts as a missing image.
+runtime's text differs. An unknown text never counts as a missing image. Only containerd and CRI-O are recognized, and
+with `imagePullPolicy: Never` no registry responds, so other Jobs never fall back to the tag.
 
 containerd reports only one response, and prefers a mirror's 404 to a failed connection. An unreachable registry behind
 a mirror that lacks the digest therefore counts as a missing image.

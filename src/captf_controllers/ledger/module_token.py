@@ -3,6 +3,9 @@
 A module gets the token if `spec.jobs.automountServiceAccountToken` is true, and never if it is false. If the field is
 unset, a module has a token only because an earlier apply had one, so that the object can still be checked and
 destroyed. Each apply therefore stores the decision as `RunInputs.module_token`.
+
+A new apply loses the token once the field is removed. An object that an earlier release applied without the field keeps
+the token for its applies too.
 """
 
 from __future__ import annotations
