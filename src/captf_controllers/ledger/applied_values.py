@@ -60,7 +60,7 @@ def _choose_inputs(ledger: Ledger, state_hash: str) -> tuple[RunInputs, str] | N
             return inputs, ""  # These inputs produced the state.
 
     if applied:
-        return applied, "no stored inputs match the state's inputs hash, so the last successful apply is used"
+        return applied, "those are no longer stored, so the last successful apply is used"
 
     if ledger.mutable and state_hash and not may_have_changed:
         # The inputs that produced the state are lost. The remaining ones are a later edit that was never applied.

@@ -150,12 +150,15 @@ def set_ready(
         details: the line that then replaces the next steps.
     """
     found: list[_Input] = []
-    for type_ in ready_inputs(kind, provisioned):
+    inputs = ready_inputs(kind, provisioned)
+    # A move or a restore drops all conditions at once, so the first absent one stands for the others.
+    absent = next((type_ for type_ in inputs if type_ != types.DELETING and not conditions.get(type_)), None)
+    for type_ in inputs:
         if condition := conditions.get(type_):
             verdict = _verdict(condition)
             text = condition.message or ("" if verdict == TRUE else condition.reason)
             found.append(_Input(verdict, type_, text, condition.reason in CONSEQUENCES))
-        elif type_ != types.DELETING:
+        elif type_ == absent:
             found.append(_Input(UNKNOWN, type_, f"Condition {type_} is not yet reported", True))
     if provisioned and (state := conditions.get(types.STATE_READABLE)) and state.reason in _UNREADABLE_STATE:
         # Unknown, never False: an unreadable state does not harm the infrastructure, but hides its health.

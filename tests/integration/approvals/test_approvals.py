@@ -210,6 +210,7 @@ class TestGuard:
         create_with_old_hash_format(harness, plan)
         harness.settle(KIND, NAME)
         only_plan(harness, "Superseded")
+        assert "another release of CAPTF created it" in harness.events.of("PlanSuperseded", NAME)[-1]["note"]
         harness.advance(600)
         harness.settle(KIND, NAME)
         assert "--guard-deletes" in arguments_of(harness.running_job(NAME, op="apply"))

@@ -75,7 +75,9 @@ def test_nothing_is_written_before_every_check_and_the_confirmation(site: Site) 
     harness.forget_requests()
     assert f"Cluster {TEAM}/prod is the original that was backed up" in site.restore(expect=1)
     site.lose()
-    assert "nothing was changed" in site.restore("--dry-run")
+    dry_run = site.restore("--dry-run")
+    assert "nothing was changed" in dry_run
+    assert "does not check whether another management cluster" in dry_run
     unconfirmed = site.captf("restore", file)
     assert "The old management cluster must never run again" in unconfirmed.stdout
     assert (unconfirmed.exit_code, "pass --yes" in unconfirmed.stderr) == (1, True)

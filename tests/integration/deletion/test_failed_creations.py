@@ -28,6 +28,7 @@ def test_deletion_without_a_state_names_the_failed_creations_of_all_applies(case
     case.settle()
     assert case.released
     (warning,) = case.event_messages("ResourcesForgotten")
+    assert warning.startswith("Check your platform: ")
     assert warning.endswith(f"{DISK}, {VM}")
     assert "nothing to destroy" not in str(case.event_messages("FinalizerRemoved"))
 

@@ -35,7 +35,9 @@ def test_retain_waits_for_a_rescue(case: Case, captf: CommandLine, scenario: Sce
     assert captf.why(case)["findings"][0]["code"] == "AwaitingRescue"
     assert captf.commands(case)[0].endswith(command)
     state = [secret["data"] for secret in case.states()]
-    assert captf.run("rescue", TEAM, "--to", OTHER, "--retain", "--yes").code == 0
+    rescued = captf.run("rescue", TEAM, "--to", OTHER, "--retain", "--yes")
+    assert rescued.code == 0
+    assert f"To see its progress, run captf top -n {OTHER}." in rescued.text
     harness.settle(case.kind, case.name, OTHER)
     harness.step()
     assert not harness.exists(NAMESPACE, TEAM, "")

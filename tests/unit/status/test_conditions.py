@@ -118,8 +118,7 @@ def ready_condition(conditions: Conditions, kind: str, provisioned: bool) -> Con
 def test_ready_is_unknown_for_a_new_object() -> None:
     ready = ready_condition(Conditions(), MACHINE, False)
     assert (ready.status, ready.reason) == ("Unknown", "ReadyUnknown")
-    assert ready.message.startswith("* DependenciesReady: Condition DependenciesReady is not yet reported\n")
-    assert "Deleting" not in ready.message
+    assert ready.message == "* DependenciesReady: Condition DependenciesReady is not yet reported"
 
 
 FAILED, HEALTH = "ApplyJobSucceeded/False/ApplyFailed/no", "InfrastructureHealthy"
