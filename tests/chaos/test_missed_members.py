@@ -2,14 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from functools import partial
 
 import pytest
 from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, ObjectRef, address_of
-from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
-from tests.chaos.fleet_events import BACKOFF_SECONDS, check, reboot_host
+from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, WITH_DATA, Fleet
+from tests.chaos.fleet_events import BACKOFF_SECONDS, Event, check, fail_next_job, reboot_host, rotate_key
 from tests.chaos.fleet_faults import (
     delete_digest,
     deny_twice,
@@ -18,10 +19,12 @@ from tests.chaos.fleet_faults import (
     power_on,
     restore_management_cluster,
 )
-from tests.chaos.hidden_vms import hide_running_member
+from tests.chaos.hidden_vms import hide_running_member, migrate_offline
 from tests.chaos.host_events import rename
+from tests.chaos.invariants import conditions_of
 from tests.chaos.simulated_runner import Effect
 
+from captf_controllers.api import annotations as keys
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.jobs.views import view_job
 from captf_controllers.runner.protocol.result import ResourceError
@@ -97,16 +100,20 @@ def test_apply_after_a_failed_check_does_not_create_a_missed_vm_again(fleet: Fle
     assert fleet.env.cloud.tracked(ref) == resources
 
 
-def test_applies_confirm_a_deleted_vm_if_every_check_fails(fleet: Fleet) -> None:
+def test_pool_scales_out_without_a_deleted_vm_if_every_check_fails(fleet: Fleet) -> None:
     env, ref = fleet.env, fleet.members[0]
     actions.delete_by_hand(env, ref, "server")
     scale_out_while_the_second_check_fails(fleet, ref)
 
-    def has_scaled_out() -> bool:
+    def count_servers() -> int:
         fail_checks(fleet)
-        return len(env.cloud.tracked(POOL_REF, "server")) == 3
+        return len(env.cloud.tracked(POOL_REF, "server"))
 
-    fleet.wait_for("the pool has scaled out", has_scaled_out, 5 * CONFIRM_SECONDS)
+    fleet.wait_for("the pool has scaled out", lambda: count_servers() == 2, CONFIRM_SECONDS)
+    assert ref in fleet.members, "only checks show that a VM is lost"
+    fleet.delete_machine(ref)
+    fleet.wait_for("the member is replaced", lambda: count_servers() == 3, CONFIRM_SECONDS)
+    fleet.wait_until_destroyed(ref)
 
 
 def test_deleted_member_is_replaced_although_every_drift_check_fails(fleet: Fleet) -> None:
@@ -226,7 +233,7 @@ def test_member_from_a_failed_apply_stays_until_its_vm_is_destroyed(fleet: Fleet
     machine_pool.scale(fleet.env, 2)
     actions.finish_job(fleet.env, POOL_REF, "failed", "recorded")
     fleet.wait_for("an apply without the member starts", lambda: is_applying(fleet), 300)
-    actions.respond_not_found(fleet.env, members[0], 120)
+    actions.respond_not_found(fleet.env, POOL_REF, 120)
     fleet.run(60)
     assert fleet.env.cloud.tracked(added)
     assert fleet.env.peek(MACHINE, added.name)
@@ -298,3 +305,98 @@ def test_vm_that_only_an_apply_has_missed_is_not_created_again_after_its_node_re
     restore_management_cluster(fleet, POOL_REF)
     fleet.wait_until_pool_is_complete(within=3 * BACKOFF_SECONDS)
     assert env.cloud.tracked(members[0]) == resources
+
+
+def test_twenty_lost_members_are_all_replaced(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=0, members=20)
+    lost = fleet.members
+    actions.delete_by_hand(module_env, POOL_REF, "server")
+    fleet.wait_until_destroyed(*lost, within=3 * CONFIRM_SECONDS)
+    fleet.wait_until_pool_is_complete()
+
+
+@pytest.mark.parametrize("event", [check, fail_next_job, rotate_key, restore_management_cluster])
+def test_missing_member_with_data_disks_stays_and_the_pool_scales(
+    module_env: CheckedEnvironment, event: Event
+) -> None:
+    env, fleet = module_env, Fleet(module_env, WITH_DATA, size=0, members=2)
+    ref, other = fleet.members
+    resources = env.cloud.tracked(ref)
+    migrate_offline(fleet, ref)
+    fleet.run(2 * CONFIRM_SECONDS)
+    event(fleet, ref)
+    machine_pool.scale(env, 3)
+    fleet.wait_for("the pool has scaled out", lambda: len(env.ready_machines()) == 2, 300)
+    actions.annotate_machine(env, other, keys.DELETE_MACHINE, "")
+    machine_pool.scale(env, 2)
+    fleet.wait_until_destroyed(other, within=300)
+    assert (ref in fleet.members, env.cloud.tracked(ref)) == (True, resources)
+    assert f"noop:///{ref.name}" in env.get(*POOL_REF)["spec"]["providerIDList"]
+
+
+def fail_a_check(fleet: Fleet) -> None:
+    fail_next_job(fleet, POOL_REF)
+    check(fleet, POOL_REF)
+
+
+def pause_briefly(fleet: Fleet) -> None:
+    for is_paused in (True, False):
+        actions.pause_object(fleet.env, POOL_REF, is_paused)
+        fleet.run(1)
+
+
+def restart_manager(fleet: Fleet) -> None:
+    fleet.env.restart_manager()
+
+
+@pytest.mark.parametrize("interruption", [fail_a_check, pause_briefly, restart_manager])
+def test_interruption_of_the_checks_restarts_the_three_minutes(
+    fleet: Fleet, interruption: Callable[[Fleet], None]
+) -> None:
+    ref = fleet.members[0]
+    actions.delete_by_hand(fleet.env, ref, "server")
+    power_off(fleet, ref)
+    check(fleet, ref)
+    fleet.run(120)
+    fleet.wait_for("no Job runs", lambda: not fleet.env.unfinished_jobs(POOL_REF), JOB_SECONDS)
+    interruption(fleet)
+    check(fleet, ref)
+    assert not fleet.run(170, until=lambda: ref not in fleet.members)
+    fleet.wait_until_destroyed(ref, within=2 * CONFIRM_SECONDS)
+
+
+def test_drained_member_keeps_its_input_and_its_provider_id_until_its_release(fleet: Fleet) -> None:
+    env, ref = fleet.env, fleet.members[0]
+    migrate_offline(fleet, ref)
+    check(fleet, ref)
+    fleet.delete_machine(ref)
+    fleet.wait_for("an apply starts", lambda: is_applying(fleet), 60)
+    assert [ref.name in env.runner.members_of(job) for job in env.unfinished_jobs(POOL_REF)] == [True]
+    fleet.run(120)
+    assert env.object_of(ref)["status"]["drained"]
+    assert f"noop:///{ref.name}" in env.get(*POOL_REF)["spec"]["providerIDList"]
+
+    env.cloud.migrated.clear()
+    fleet.wait_until_destroyed(ref, within=CONFIRM_SECONDS)
+
+
+@pytest.mark.parametrize("stopped", ["check", "apply after a failed one"])
+def test_member_that_a_stopped_job_has_found_again_does_not_look_terminated(
+    fleet: Fleet, stopped: str
+) -> None:
+    """Such a Job stores only the list, and the outputs still lack the member."""
+    env, members = fleet.env, fleet.members
+    found, other = members
+    hide_running_member(fleet, found)
+    if stopped != "check":
+        machine_pool.scale(env, 3)
+        fleet.wait_for("an apply starts", lambda: is_applying(fleet), 300)
+    env.cloud.denied.clear()
+    if stopped != "check":
+        actions.finish_job(env, POOL_REF, "failed", "recorded")
+    actions.respond_not_found(env, other, 500, "server")
+    check(fleet, found)
+    fleet.run(300)
+    assert f"noop:///{found.name}" in env.get(*POOL_REF)["spec"]["providerIDList"]
+    assert conditions_of(env.object_of(found))["Ready"]["reason"] != "InstanceTerminated"
+    assert {*members} <= {*fleet.members}

@@ -16,13 +16,12 @@ from tests.chaos.fleet_faults import delete_digest, power_off, power_on, restore
 from tests.chaos.hidden_vms import end_move, lose_node_of_moved_member
 from tests.chaos.moves import move_cluster
 from tests.chaos.rollout_rules import created_sizes
-from tests.support.environment import Harness
+from tests.support.environment import TEAM, Harness
 from tests.support.pool_cloud import CloudPool
 from tests.support.pool_edits import DATA_DISKS, NEW_OS, SILENT, confirm, start
 from tests.support.pool_machines import NAME
 
-from captf_controllers.api.kinds import TERRAFORM_MACHINE_POOL
-from captf_runtime.client.errors import Invalid
+from captf_controllers.api.kinds import MACHINE_POOL
 
 NEW_SIZE = 2
 
@@ -45,11 +44,12 @@ def miss_silent_member(fleet: Fleet, ref: ObjectRef) -> None:
 
 def test_rollout_erases_no_member_with_data_disks_that_is_not_found(module_env: CheckedEnvironment) -> None:
     fleet = rolling_pool(module_env, WITH_DATA)
-    members, resources = fleet.members, module_env.cloud.tracked(POOL_REF)
+    members = fleet.members
+    resources = module_env.cloud.tracked(members[0])
     miss_silent_member(fleet, members[0])
     actions.change_size(module_env, POOL_REF, NEW_SIZE)
     fleet.run(500)
-    assert (fleet.members, module_env.cloud.tracked(POOL_REF)) == (members, resources)
+    assert (members[0] in fleet.members, module_env.cloud.tracked(members[0])) == (True, resources)
     power_on(fleet, members[0])
     finish_rollout(fleet)
 
@@ -75,14 +75,14 @@ def test_dropped_digest_stops_a_rollout_before_it_removes_a_member(module_env: C
     finish_rollout(fleet)
 
 
-def test_manifest_is_not_replaced_between_two_checks_of_a_missed_member(
-    module_env: CheckedEnvironment,
-) -> None:
+def test_missed_member_keeps_its_node_if_the_manifest_is_replaced(module_env: CheckedEnvironment) -> None:
     fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
-    miss_silent_member(fleet, fleet.members[0])
-    manifest = actions.as_manifest(module_env.get(*POOL_REF))
-    with pytest.raises(Invalid, match="no other copy"):
-        module_env.client.update(TERRAFORM_MACHINE_POOL, manifest)
+    members, published = fleet.members, module_env.get(*POOL_REF)["spec"]["providerIDList"]
+    module_env.client.patch(MACHINE_POOL, POOL_REF.name, {"spec": {"providerIDList": published}}, TEAM)
+    miss_silent_member(fleet, members[0])
+    assert actions.replace_with_manifest(module_env, POOL_REF)
+    fleet.run(60)
+    assert (fleet.members, module_env.get(*POOL_REF)["spec"]["providerIDList"]) == (members, published)
 
 
 def scale_to_zero(fleet: Fleet, ref: ObjectRef) -> None:

@@ -22,6 +22,7 @@ from captf_controllers.api import annotations as keys
 from captf_controllers.api import names
 from captf_controllers.api.kinds import MACHINE
 from captf_controllers.capi.node_health import is_node_ready
+from captf_controllers.json_paths import at
 from captf_controllers.runner.missing.judgement import Judgement, judge, report_after_apply, with_creations
 from captf_controllers.runner.missing.states import after_check, after_partial_apply, with_list
 from captf_controllers.runner.missing.verification import PodCredentials, Verification
@@ -52,7 +53,6 @@ class CloudPool(MemberPool):
     def __init__(self, harness: Harness, failure: Failure = "rejected") -> None:
         super().__init__(harness)
         self.failure = failure
-        #: The error of each failed creation, as the runner reports it.
         #: Whether each failed creation counts as a request without a response.
         self.loses_responses = False
         self.full_zones: set[str] = set()
@@ -208,7 +208,10 @@ class CloudPool(MemberPool):
         if failed and self.loses_responses:
             now = format_time(self.harness.clock.now())
             self.harness.record_progress(job, since=now, ended=True, unanswered=failed)
-        state = self._document(self._in_state, self._outputs)
+        state = self._document(self._in_state - left_out, self._outputs)
+        if left_out:  # A plan with targets keeps the other resources as they are.
+            stored = RefreshResult.of(self._state, self._state)
+            state["resources"] = stored.put_back(state, list(map(address, left_out)))
         self._write_state(after_partial_apply(state, self._judgement.listed, left_out) or state)
 
     def _refresh(self, job: Object, observation: RefreshResult) -> None:
@@ -242,6 +245,9 @@ class CloudPool(MemberPool):
         members = self.members()
         for name, machine in self.machines().items():
             known = {one["type"] for one in machine.get("status", {}).get("conditions", ())}
+            provider_id = at(members.get(name), "spec", "providerID")
+            if provider_id and provider_id != machine["spec"].get("providerID"):
+                self.client.patch(MACHINE, name, {"spec": {"providerID": provider_id}}, TEAM)
             if is_deleting(machine):
                 if name not in members:
                     self.remove_machine(name)
@@ -269,6 +275,10 @@ class CloudPool(MemberPool):
             conditions = machines[name].get("status", {}).get("conditions", ())
             if [one["type"] for one in conditions] == ["NodeReady"]:
                 self.set_conditions(name, NodeReady="True/NodeReady")
+
+    def exempt(self, name: str) -> None:
+        """Exempt a Machine from health checks, so that the pool keeps the member even if its VM is lost."""
+        self.client.patch(MACHINE, name, {"metadata": {"annotations": {keys.SKIP_REMEDIATION: ""}}}, TEAM)
 
     def delete_machine(self, name: str) -> None:
         self.client.delete(MACHINE, name, TEAM, propagation_policy="Background")

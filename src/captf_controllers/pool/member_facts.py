@@ -63,6 +63,7 @@ class PoolFacts:
         addresses: the addresses of the resources in the state. They are read only after an incomplete apply, and
             while a member is terminating.
         missing: the addresses of the missing resources.
+        missing_vms: the members whose VM is missing.
         unreleased: the members that may be in use and whose missing resources are not released, with the verdict.
         lost: the members whose VM is lost. See `missing.release.is_lost`.
         published_ids: the pool's `spec.providerIDList`, or None if it is not set.
@@ -82,6 +83,7 @@ class PoolFacts:
     failed_apply: FailedApply | None
     addresses: Sequence[str] | None
     missing: Collection[str] = ()
+    missing_vms: Collection[str] = ()
     unreleased: Mapping[str, Verdict] = field(default_factory=dict)
     lost: Collection[str] = ()
     published_ids: Collection[str] | None = None
@@ -252,6 +254,17 @@ def recorded_members(record: RunInputs | None) -> MemberSettings | None:
             optional_text_at(value, "kubernetes_version"), optional_text_at(value, "failure_domain")
         )
         for name, value in recorded.items()
+    }
+
+
+def members_in_use(machines: Mapping[str, Object], applied: RunInputs | None) -> set[str]:
+    """Return the members with a Machine whose VM may run pods. `applied` are the inputs of the last successful apply.
+
+    After an adoption, a member whose VM is missing has a new Machine, but no provider ID.
+    """
+    created = (recorded_members(applied) or {}) if machines else {}
+    return {
+        name for name, machine in machines.items() if name in created or at(machine, "spec", "providerID")
     }
 
 

@@ -61,6 +61,9 @@ def facts_of(view: MemberView) -> Member:
     machine, failure, available_at = view.machine or {}, view.failure, view.available_at
     deleted = deletion_timestamp_of(machine)
     verdict = view.pool.unreleased.get(view.name)
+    is_protected = view.may_have_data and (available_at is None or view.is_in_doubt)
+    # A rollout would erase the disks of a VM that may still run, and could not delete that VM.
+    delays_rollout = is_protected and view.name in view.pool.missing_vms
     return Member(
         name=view.name,
         stage=view.stage,
@@ -75,12 +78,12 @@ def facts_of(view: MemberView) -> Member:
         warming_up=available_at is not None and available_at > view.now,
         unhealthy=view.is_unhealthy,
         needs_person=view.needs_person_at is not None and view.needs_person_at <= view.now,
-        protected=view.may_have_data and (available_at is None or view.is_in_doubt),
+        protected=is_protected,
         is_lost=view.is_lost,
         awaits_release=verdict is not None and verdict.needs_person,
         may_have_untracked_vm=view.unanswered_job is not None,
         marked=keys.DELETE_MACHINE in annotations_of(machine),
-        outdated=view.outdated,
+        outdated="" if delays_rollout else view.outdated,
         removable=view.has_live_machine or not view.applied,
         waiting_for=_waiting_for(view),
     )

@@ -237,6 +237,7 @@ def _pool_facts(
     addresses = _existing_addresses(client, evidence) if incomplete else None
     domains = at(evidence.owners.terraform_cluster or {}, "status", "failureDomains") or ()
     missing = env.situation_of(evidence)
+    in_use = member_facts.members_in_use(missing.machines, evidence.ledger.applied)
     return PoolFacts(
         name=evidence.name,
         has_members=has_members,
@@ -252,11 +253,8 @@ def _pool_facts(
         ),
         addresses=addresses,
         missing=missing.listed.addresses,
-        unreleased={
-            name: verdict
-            for name, verdict in missing.unreleased_members.items()
-            if at(missing.machines.get(name), "spec", "providerID")
-        },
+        missing_vms={entry.machine for entry in missing.listed.entries if entry.is_vm},
+        unreleased={name: verdict for name, verdict in missing.unreleased_members.items() if name in in_use},
         lost={entry.machine for entry in missing.lost if entry.is_vm},
         published_ids=spec.provider_id_list,
         uses_fallback_image=evidence.ledger.uses_fallback_image,

@@ -9,7 +9,7 @@ from tests.support.pool_cloud import CloudPool
 from tests.support.pool_machines import NAME, POOL, pool_outputs
 
 from captf_controllers.api.annotations import REFRESH_REQUESTED_AT
-from captf_controllers.verification.protocol import read_request
+from captf_controllers.ledger.per_run import read_verification_request
 from captf_runtime.objects import Object, format_time
 
 REMEDIATION = {"annotateMachine": True, "unhealthyThreshold": 1}
@@ -50,7 +50,8 @@ def requested_replacements(harness: Harness) -> int:
 
 
 def missing(address: str) -> Object:
-    return {"captf_missing": {"addresses": [address], "remaining": 1}}
+    entry = {"address": address, "is_confirmed": True}
+    return {"captf_missing": {"entries": [entry], "addresses": [address]}}
 
 
 @pytest.fixture
@@ -91,7 +92,7 @@ def test_machine_is_replaced_only_when_the_digest_confirms_the_report(machine: C
 
 def test_runner_knows_whether_it_runs_the_tag(machine: Case) -> None:
     def is_fallback() -> bool:
-        found = read_request(machine.harness.client, machine.job())
+        found = read_verification_request(machine.harness.client, machine.job())
         assert found is not None
         return found[1].is_fallback
 
@@ -133,7 +134,7 @@ def test_member_whose_instance_is_deleted_is_replaced(pool: CloudPool) -> None:
     dead = max(pool.servers)
     del pool.servers[dead]
     pool.run(12, seconds=61)
-    assert requested_replacements(pool.harness) == 1
+    assert dead in pool.harness.events.of("MachineDeleted")[0]["note"]
     pool.run_until_ready()
     assert (pool.published(), dead in pool.servers) == (set(pool.servers), False)
 

@@ -104,29 +104,24 @@ def test_dead_member_is_replaced_while_another_keeps_failing(harness: Harness) -
     assert set(pool.failing()) == pool.broken
 
 
-@pytest.mark.parametrize(
-    ("node", "left_out"), [("Unknown/NodeStatusUnknown", True), ("True/NodeReady", False)]
-)
-def test_dead_member_that_cannot_be_created_again(harness: Harness, node: str, left_out: bool) -> None:
-    """Its tainted resource is destroyed without a drain only if the Node is down."""
+@pytest.mark.parametrize("node", ["Unknown/NodeStatusUnknown", "True/NodeReady"])
+def test_dead_member_that_is_exempt_is_not_created_again(harness: Harness, node: str) -> None:
     pool = CloudPool(harness, "tainted")
     pool.start(2, "a")
     pool.run_until_ready(seconds=1)
     dead, kept = pool.servers
+    pool.exempt(dead)
     del pool.servers[dead]
     pool.full_zones = {"a"}
     pool.run(4, seconds=190)  # Two refreshes find that the instance is gone.
     pool.stale_nodes = {dead}
     harness.patch(POOL, NAME, {"spec": {"variables": {"size": "large"}}})
     pool.settle()
-    assert harness.running_job(NAME, op="apply")  # A Node that is Ready earlier would stop this Job.
+    assert harness.running_job(NAME, op="apply")
     pool.set_conditions(dead, NodeReady=node)
     pool.run(6)
-    assert pool.failing() == ([dead] if left_out else [])
-    assert pool.condition("InputsApplied")[0] == (
-        "True/InputsApplied" if left_out else "False/InputsApplyFailed"
-    )
-    assert pool.published() == {kept}
+    assert (pool.failing(), pool.condition("InputsApplied")[0]) == ([], "True/InputsApplied")
+    assert pool.published() == {dead, kept}
 
 
 def test_failed_refresh_and_incomplete_outputs_replace_no_member(harness: Harness) -> None:

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from tests.support.environment import IDENTITY, OPERATOR, TEAM, Harness
+from tests.support.environment import IDENTITY, OPERATOR, Harness
 from tests.support.pool_cloud import WRONG_KEY, CloudPool
 from tests.support.pool_machines import NAME, POOL
 
-from captf_controllers.api.kinds import MACHINE
 from captf_runtime.objects import SECRET
 
 
@@ -58,7 +57,7 @@ def test_dead_member_needs_no_approval(pool: CloudPool, meanwhile: str) -> None:
         change_variables(pool)
     if "full zone" in meanwhile:
         pool.full_zones = {"a"}
-        pool.run(12, seconds=30)
+        pool.run(24, seconds=30)
         assert pool.published() == {kept}
         pool.full_zones = set()
     pool.run(3, seconds=130)
@@ -105,7 +104,8 @@ def test_member_with_a_ready_node_outlasts_false_responses(pool: CloudPool, repl
     pool.hidden = {max(before)}
     pool.change(replicas=replicas)
     pool.run(8, seconds=130)
-    assert (pool.published(), pool.harness.events.of("RemediationRequested")) == (before, [])
+    assert (max(before) in pool.published(), pool.harness.events.of("RemediationRequested")) == (True, [])
+    assert pool.published() == pool.servers.keys()
 
     pool.hidden = set()
     pool.run_until_ready(15, seconds=301)
@@ -115,7 +115,6 @@ def test_member_with_a_ready_node_outlasts_false_responses(pool: CloudPool, repl
 def miss_once(pool: CloudPool) -> str:
     """Let the Node of a member go down, and one check miss its instance. Return the member."""
     member = max(pool.servers)
-    pool.client.patch(MACHINE, member, {"spec": {"providerID": f"noop:///{member}"}}, TEAM)
     pool.set_conditions(member, NodeReady="Unknown/NodeReadyUnknown")
     pool.hidden = {member}
     pool.harness.advance(70)
@@ -150,11 +149,12 @@ def test_missing_member_is_replaced_after_a_scheduled_second_check(pool: CloudPo
     pool.harness.patch(POOL, NAME, {"spec": {"membershipRefreshIntervalSeconds": 3600}})
     missed = pool.harness.clock.monotonic()
     for _ in range(2):  # The silent Node starts a check before the second one is due.
-        assert member in pool.published()
+        assert not pool.terminating()
         pool.harness.advance(pool.harness.settle(POOL, NAME))
         pool.run(2, seconds=0)
+    pool.settle()
     assert pool.harness.clock.monotonic() - missed == pytest.approx(180, abs=5)
-    assert (member in pool.published(), len(pool.harness.events.of("RemediationRequested"))) == (False, 1)
+    assert pool.terminating() == [member]
 
 
 def test_silent_node_of_a_member_starts_a_refresh(pool: CloudPool) -> None:
@@ -172,27 +172,23 @@ def test_silent_node_of_a_member_starts_a_refresh(pool: CloudPool) -> None:
 def test_missing_member_is_neither_created_again_nor_spared_its_drain_before_the_second_check(
     pool: CloudPool,
 ) -> None:
-    member, applies = miss_once(pool), pool.applies
+    member = miss_once(pool)
     pool.delete_machine(member)
     pool.set_conditions(member, Deleting="True/DrainingNode")
     pool.run(4)
-    assert (pool.applies, pool.members()[member]["status"].get("drained")) == (applies, None)
-    assert "second check" in pool.condition("InputsApplied")[1]
+    assert pool.members()[member]["status"].get("drained") is None
+    assert (len(pool.servers), member in pool.published()) == (3, True), "only its replacement is created"
 
 
 @pytest.mark.parametrize("ending", ["the instance is found", "the instance is deleted"])
 def test_missed_member_whose_node_returns_is_not_created_again(pool: CloudPool, ending: str) -> None:
     member = miss_once(pool)
-    applies = pool.applies
     pool.set_conditions(member, NodeReady="True/NodeReady")
-    pool.run(6, seconds=130)
-    assert f"{member}, but its Node is Ready" in pool.condition()[1]
+    pool.run(2, seconds=130)
+    assert member in pool.condition()[1]
     pool.change(replicas=3)
-    pool.run(6, seconds=61)
-    assert pool.applies == applies
-    assert "If a Node is Ready, an approval may leave" in pool.condition("ApplyJobSucceeded")[1]
-    pool.run(4, seconds=61)
-    assert "the instance of a Ready Node" in pool.condition("ApplyJobSucceeded")[1]
+    pool.run(4)  # `CloudPool` fails if an apply does not leave a hidden member out.
+    assert (len(pool.servers), member in pool.published()) == (3, True)
 
     pool.hidden = set()
     if ending == "the instance is deleted":
@@ -201,9 +197,11 @@ def test_missed_member_whose_node_returns_is_not_created_again(pool: CloudPool, 
     assert (len(pool.servers), member in pool.servers) == (3, ending == "the instance is found")
 
 
-@pytest.mark.parametrize(("misses", "outcome"), [(1, "True/InputsApplied"), (9, "False/AwaitingApproval")])
-def test_edit_needs_an_approval_only_if_two_applies_miss_a_resource(
-    pool: CloudPool, misses: int, outcome: str
+@pytest.mark.parametrize(
+    ("misses", "expected"), [(1, (2, "True/InputsApplied")), (9, (4, "False/InputsApplyFailed"))]
+)
+def test_edit_whose_apply_misses_a_member_is_retried_and_offers_no_plan(
+    pool: CloudPool, misses: int, expected: tuple[int, str]
 ) -> None:
     change_variables(pool)
     applies = 0
@@ -213,31 +211,27 @@ def test_edit_needs_an_approval_only_if_two_applies_miss_a_resource(
         applies += is_apply
         pool.hidden = {max(pool.servers)} if is_apply and applies <= misses else set()
         pool.run(1, seconds=130)
-    assert (applies, pool.condition("InputsApplied")[0]) == (2, outcome)
+    assert (applies, pool.condition("InputsApplied")[0]) == expected
 
 
 def test_new_miss_neither_restarts_nor_shares_the_wait_of_an_earlier_one(pool: CloudPool) -> None:
-    miss_once(pool)
-    applies = pool.applies
-    second = min(pool.servers)
+    first, second = miss_once(pool), min(pool.servers)
     pool.set_conditions(second, NodeReady="Unknown/NodeReadyUnknown")
     pool.hidden.add(second)
     pool.harness.advance(120)
     pool.run(2)
     pool.harness.patch(POOL, NAME, {"spec": {"membershipRefreshIntervalSeconds": 3600}})
-    pool.harness.restart()
     assert pool.harness.settle(POOL, NAME) == pytest.approx(60, abs=10)
     pool.harness.advance(60)
-    pool.run(6)
-    assert (pool.published(), len(pool.harness.events.of("RemediationRequested"))) == ({second}, 1)
-    assert pool.applies == applies
+    pool.run(2)
+    pool.settle()
+    assert (pool.terminating(), second in pool.published()) == ([first], True)
 
 
 def test_pool_that_keeps_losing_instances_creates_none_again_after_a_single_miss(pool: CloudPool) -> None:
     pool.change(replicas=6)
     pool.run_until_ready(seconds=1)
     clock = pool.harness.clock
-    applies = pool.applies
     *lost, survivor = sorted(pool.servers)
     for member in (*lost, survivor):
         if member == survivor:  # `CloudPool` fails if an apply runs while an instance is hidden.
@@ -248,7 +242,7 @@ def test_pool_that_keeps_losing_instances_creates_none_again_after_a_single_miss
         next_loss = clock.monotonic() + 130
         while clock.monotonic() < next_loss:
             pool.tick(68)
-    assert pool.applies == applies
+    assert pool.servers.keys().isdisjoint(lost)
     assert pool.published().isdisjoint(lost[:3])
 
     pool.hidden = set()
@@ -258,15 +252,13 @@ def test_pool_that_keeps_losing_instances_creates_none_again_after_a_single_miss
 
 
 def test_overdue_second_check_does_not_end_the_wait_of_a_newer_miss(pool: CloudPool) -> None:
-    miss_once(pool)
-    second = min(pool.servers)
+    first, second = miss_once(pool), min(pool.servers)
     pool.set_conditions(second, NodeReady="Unknown/NodeReadyUnknown")
     pool.hidden.add(second)
     pool.harness.advance(600)
     pool.tick()
-    change_variables(pool)
-    pool.run(2)
-    assert "second check" in pool.condition("InputsApplied")[1]
+    pool.settle()
+    assert pool.terminating() == [first]
 
 
 def test_apply_does_not_wait_for_a_second_check_that_fails(pool: CloudPool) -> None:
@@ -284,13 +276,11 @@ def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harne
     pool = CloudPool(harness)
     pool.start(2, "a")
     pool.run_until_ready(seconds=1)
-    member = max(pool.servers)
-    pool.client.patch(MACHINE, member, {"spec": {"providerID": f"noop:///{member}"}}, TEAM)
-    pool.client.patch(MACHINE, member, {"status": {"nodeRef": {"name": member}}}, TEAM, subresource="status")
+    before, member = set(pool.servers), max(pool.servers)
+    pool.exempt(member)
     pool.set_conditions(member, NodeReady="Unknown/NodeReadyUnknown")
     pool.hidden = {member}
     pool.run(6, seconds=301)
-    assert member not in pool.published()
 
     if while_ == "not found":  # Checks still miss it after the Node has returned.
         pool.set_conditions(member, NodeReady="True/NodeReady")
@@ -299,7 +289,6 @@ def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harne
     pool.new_names = {member: "restored"}
     if while_ == "booting":  # Checks run before the Node returns.
         pool.run(4, seconds=301)
-        assert member not in pool.published()
     if while_ == "paused":  # A check is overdue before Cluster API reports the Node.
         harness.patch(POOL, NAME, {"metadata": {"annotations": {"cluster.x-k8s.io/paused": ""}}})
         pool.tick(seconds=3600)
@@ -307,10 +296,13 @@ def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harne
         pool.run(4)
     if while_ != "not found":
         pool.set_conditions(member, NodeReady="True/NodeReady")
-    pool.run(
-        10, seconds=301
-    )  # The Node must stay Ready for several minutes after a Job has seen the new name.
-    assert (pool.published(), pool.destroyed) == (set(pool.servers), [])
+    pool.change(replicas=3)
+    pool.run(10, seconds=301)
+    assert (len(pool.servers), pool.published(), pool.destroyed) == (3, set(pool.servers), [])
+
+    pool.new_names = {}
+    pool.run_until_ready(seconds=301)
+    assert before < pool.servers.keys()
 
 
 def test_other_members_follow_the_checks_while_one_is_renamed(harness: Harness) -> None:
@@ -320,23 +312,24 @@ def test_other_members_follow_the_checks_while_one_is_renamed(harness: Harness) 
     renamed, returns, dies = pool.servers
     pool.hidden = {renamed, returns}
     for member in pool.hidden:
+        pool.exempt(member)
         pool.set_conditions(member, NodeReady="Unknown/NodeReadyUnknown")
     pool.run(6, seconds=301)
-    assert pool.published() == {dies}
 
     pool.hidden = set()
     pool.new_names = {renamed: "other"}
     pool.set_conditions(returns, NodeReady="True/NodeReady")
     del pool.servers[dies]
-    pool.run(8, seconds=301)
-    assert (pool.published(), harness.get(POOL, NAME)["status"]["replicas"]) == ({returns}, 1)
+    pool.run(16, seconds=301)
+    assert (len(pool.servers), pool.published()) == (3, set(pool.servers))
+    assert pool.members().keys() & {renamed, returns, dies} == {renamed, returns}
 
 
-@pytest.mark.parametrize(("has_new_keys", "applies"), [(False, 1), (True, 3)])
+@pytest.mark.parametrize(("has_new_keys", "applies"), [(False, 1), (True, 5)])
 def test_apply_that_keeps_missing_what_a_refresh_finds_does_not_loop(
     pool: CloudPool, has_new_keys: bool, applies: int
 ) -> None:
-    """With a new key, the apply offers a plan, which the refresh supersedes. Otherwise it has the usual backoff."""
+    """Each new key allows one more attempt. Otherwise the apply has the usual backoff."""
     pool.change(replicas=3)
     operations: list[str | None] = []
     for number in range(10):

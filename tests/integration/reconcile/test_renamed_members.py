@@ -48,7 +48,7 @@ def restored(pool: CloudPool, member: str) -> None:
 
 
 @pytest.mark.parametrize("situation", [node_was_back, restored])
-def test_pool_waits_until_the_node_of_a_renamed_member_is_ready(
+def test_renamed_member_is_kept_until_its_name_is_restored(
     pool: CloudPool, situation: Callable[[CloudPool, str], None]
 ) -> None:
     harness = pool.harness
@@ -56,23 +56,21 @@ def test_pool_waits_until_the_node_of_a_renamed_member_is_ready(
     situation(pool, member)
     pool.new_names = {member: "database"}
     pool.run(6, seconds=301)
-    applies = pool.applies
     pool.change(replicas=4)
     pool.run(8, seconds=301)
     pool.run(3)
-    condition = harness.condition(POOL, NAME, "ApplyJobSucceeded")
-    assert condition["reason"] == "ApplyFailed"
-    assert f'"{member}" is now "database"' in condition["message"]
-    assert (pool.applies, pool.failing(), pool.published()) == (applies, [], set(pool.servers))
+    assert f'"{member}" is now "database"' in pool.condition("DriftJobSucceeded")[1]
+    assert (pool.terminating(), pool.failing(), pool.published()) == ([], [], set(pool.servers))
     assert not harness.events.of("RemediationRequested")
     assert not list(harness.reader.list(TERRAFORM_PLAN, TEAM))
 
+    pool.new_names = {}
     pool.set_conditions(member, NodeReady=READY)
     pool.run_until_ready(seconds=301)
     assert (len(pool.servers), pool.destroyed) == (4, [])
 
 
-def test_apply_that_offers_no_plan_needs_no_person_if_the_members_were_deleted(pool: CloudPool) -> None:
+def test_members_that_were_deleted_need_no_person_although_an_id_is_reused(pool: CloudPool) -> None:
     reused, deleted, kept = pool.servers
     del pool.servers[reused]
     miss_once(pool, reused)
@@ -85,7 +83,7 @@ def test_apply_that_offers_no_plan_needs_no_person_if_the_members_were_deleted(p
         pool.tick(seconds=61)
     del pool.servers[deleted]
     pool.run(2)
-    assert "no plan can be approved" in pool.harness.condition(POOL, NAME, "ApplyJobSucceeded")["message"]
+    assert not list(pool.harness.reader.list(TERRAFORM_PLAN, TEAM))
 
     pool.run_until_ready(ticks=60)
     assert len(pool.servers) == 3

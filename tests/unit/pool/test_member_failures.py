@@ -21,9 +21,9 @@ DISK = f'module.role.disk.member["{MEMBER}"]'
 
 @pytest.mark.parametrize("found", [[], [DISK]])
 @pytest.mark.parametrize("is_exempt", [False, True])
-@pytest.mark.parametrize("is_confirmed", [False, True])
-def test_error_for_a_missed_vm_is_a_failure_only_if_the_member_may_be_replaced(
-    found: list[str], *, is_exempt: bool, is_confirmed: bool
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_error_for_a_missing_vm_is_no_failure_of_its_member(
+    found: list[str], *, is_exempt: bool, is_lost: bool
 ) -> None:
     tfvars = json.dumps({"captf_members": {MEMBER: {}}}).encode()
     inputs = RunInputs(Files(b"{}", tfvars), "hash", "image", "identity", "kind", "job")
@@ -40,7 +40,7 @@ def test_error_for_a_missed_vm_is_a_failure_only_if_the_member_may_be_replaced(
         failed_apply=FailedApply("job", resources=[(VM, f"{VM}: connection refused")]),
         addresses=found,
         missing=[VM],
-        unconfirmed_ids=() if is_confirmed else [PROVIDER_ID],
+        lost=[MEMBER] if is_lost else (),
     )
     member = {
         "metadata": {"name": MEMBER},
@@ -54,4 +54,5 @@ def test_error_for_a_missed_vm_is_a_failure_only_if_the_member_may_be_replaced(
 
     view = MemberView(obj=member, machine=machine, pool=pool, now=datetime(2026, 1, 1, tzinfo=UTC))
 
-    assert (view.failure is not None) == (is_confirmed and not is_exempt)
+    assert view.failure is None
+    assert view.is_lost == (is_lost and not is_exempt)

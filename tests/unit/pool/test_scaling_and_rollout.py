@@ -183,18 +183,19 @@ def test_unanswered_creation_does_not_take_the_place_of_a_deleted_member(
 
 
 @pytest.mark.parametrize(
-    ("stage", "reason", "message"),
+    ("stage", "other_stage", "reason", "message"),
     [
-        ("held", "MemberDeletionHeld", "other"),
-        ("draining", "MemberDraining", "other"),
-        ("drained", "MemberNotReady", "moved"),
-        ("active", "MembersReady", "2 of 2 members are ready"),
+        ("active", "held", "MemberDeletionHeld", "other"),
+        ("active", "draining", "MemberDraining", "other"),
+        ("active", "drained", "MemberDestroying", "other"),
+        ("active", "active", "MembersReady", "2 of 2 members are ready"),
+        ("drained", "draining", "MemberDestroying", "missing"),
     ],
 )
-def test_moved_member_is_reported_only_if_it_causes_the_wait(stage, reason, message) -> None:
+def test_missing_member_is_reported_only_if_it_causes_a_wait(stage, other_stage, reason, message) -> None:
     members = [
-        Member(name="a", ready=True, has_moved=True, waiting_for="moved"),
-        Member(name="b", ready=True, stage=stage, waiting_for="other"),
+        Member(name="a", ready=True, stage=stage, awaits_release=True, waiting_for="missing"),
+        Member(name="b", ready=True, stage=other_stage, waiting_for="other"),
     ]
     condition = observe(members, Changes((), {}), 2)
     assert (condition.reason, condition.message) == (reason, message)

@@ -248,6 +248,7 @@ def _report(findings: Findings, judgement: Judgement) -> VerificationReport:
     confirmed = {one.address for one in judgement.listed.entries if one.is_confirmed}
     confirmed_before = {address for address, one in findings.listed.items() if one.is_confirmed}
     has_doubt = findings.entries and (verification.request.changed or findings.untested)
+    unlisted = findings.entries.keys() - {one.address for one in judgement.listed.entries} - judgement.spared
     return VerificationReport(
         credentials=verification.credentials,
         matched=verification.matched,
@@ -259,5 +260,5 @@ def _report(findings: Findings, judgement: Judgement) -> VerificationReport:
         has_new_miss=not confirmed <= confirmed_before,
         has_unread=bool(refreshed.unread),
         has_found_resources=bool(findings.found) and not (findings.unconfirmed or refreshed.unread),
-        is_complete=not (refreshed.has_failed or has_doubt),
+        is_complete=not (refreshed.has_failed or has_doubt or unlisted),
     )

@@ -17,7 +17,7 @@ from captf_controllers.runner.plan.provider_table import (
     serials_of,
 )
 from captf_controllers.runner.plan.refresh_result import RefreshResult, State, instances_in
-from captf_controllers.runner.plan.resource_types import block_of
+from captf_controllers.runner.plan.resource_types import block_of, without_keys
 from captf_controllers.runner.protocol.verification import VerificationRequest
 
 _NAME_ATTRIBUTES = ("name", "hostname")  # A Proxmox container has no `name`.
@@ -52,6 +52,9 @@ def _vms(
     candidates = {address for address, type_ in types.items() if not _is_known_accessory(type_)}
     by_type = {one for one in candidates if is_vm(types[one], attributes[one]) or may_be_vm(types[one])}
     named = {one for one in candidates if not provider_ids.isdisjoint(_identifiers(attributes[one]))}
+    # The outputs of a pool may lack a VM that an earlier check has missed, but name another one of its block.
+    blocks = set(map(without_keys, named))
+    named = {one for one in candidates if without_keys(one) in blocks}
     return by_type | named if named or not has_instances else candidates
 
 
