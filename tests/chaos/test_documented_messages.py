@@ -24,10 +24,10 @@ from tests.support.paths import REPOSITORY
 from tests.support.samples import Samples, assert_sample, sample_names
 
 from captf_controllers.advice.classification import classify, machine_name, with_machine
-from captf_controllers.api.kinds import MACHINE
+from captf_controllers.api.kinds import MACHINE, TERRAFORM_MACHINE
 from captf_controllers.api.labels import CLUSTER_NAME, CONTROL_PLANE
 from captf_controllers.missing.release import AFTER_PAUSE
-from captf_runtime.objects import format_time
+from captf_runtime.objects import format_time, uid_of
 
 MISSING_RESOURCES = REPOSITORY / "docs" / "missing-resources.md"
 M1 = ObjectRef("TerraformMachine", "m1")
@@ -163,6 +163,32 @@ def test_first_apply_waits_for_a_test_after_a_rotation(captf: CommandLine) -> No
     fleet.wait_until_ready(new)
 
 
+def test_plan_of_a_first_apply_explains_what_its_approval_tests(captf: CommandLine) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS)
+    use_wrong_key(fleet)
+    new = fleet.add_machine()
+    fleet.run(300)
+    assert "the apply offers its plan from" in message(captf, new)
+    assert classify(fleet.env.get(*new)).state == "waiting"
+    fleet.run(300 + JOB_SECONDS + 5)
+    assert classify(fleet.env.get(*new)).state == "attention"
+    assert "count as tested for the whole cluster" in captf.run("plan", "show", *new).text
+
+
+def test_destroy_of_a_retained_state_announces_its_question(captf: CommandLine) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS)
+    migrate(fleet, M1)
+    fleet.env.client.patch(TERRAFORM_MACHINE, M1.name, {"spec": {"deletionPolicy": "Retain"}}, TEAM)
+    fleet.delete_machine(M1)
+    fleet.wait_for("the machine is retained", lambda: fleet.env.object_of(M1) is None, BACKOFF_SECONDS)
+    preview = captf.run("state", "destroy", *M1, "--yes", "--skip-nodes").text
+    assert "Unless the destroy finds it, it asks you" in preview
+    fleet.env.cloud.requested_deletions.add(uid_of(fleet.env.get(*M1)))
+    fleet.run(JOB_SECONDS + 5)
+    assert "No Machine reports on the Node of module.role.server.main" in message(captf)
+    assert "/allow-missing" in why(captf)
+
+
 def test_only_control_plane_machine_that_has_moved_must_be_moved_back(captf: CommandLine) -> None:
     fleet = Fleet(captf.harness, PLAIN_VMS, 1)
     labels = {CONTROL_PLANE: "", CLUSTER_NAME: "prod"}
@@ -194,7 +220,7 @@ def test_renamed_vm_needs_a_person_until_it_has_its_name_again(captf: CommandLin
     check(fleet, M1)
     fleet.run(OUTLIVE_SECONDS)
     assert message(captf).startswith("a resource has another name")
-    assert "it has its stored name again" in why(captf)
+    assert "has its stored name again" in why(captf)
     assert state(fleet) == "attention"
 
 

@@ -82,7 +82,7 @@ def _moved(*options: Option) -> Advice:
 def _renamed(*options: Option) -> Advice:
     title = "a resource has another name, and may be someone else's"
     return Advice(
-        do.KEEP_RENAMED, *options, title=title, ends=f"it has its stored name again, or {USER_ACTS}"
+        do.KEEP_RENAMED, *options, title=title, ends=f"the resource has its stored name again, or {USER_ACTS}"
     )
 
 

@@ -27,7 +27,7 @@ _MAX_NAME_BYTES: Final = 200
 
 _MAY_HAVE_MOVED: Final = "so the VM may run on another host"
 _DELETED: Final = "{name} counts as deleted"
-#: The cause and the text of each row. `time` is that of the verdict.
+#: The cause and the text of each row. `time` stands for `Verdict.time`.
 _ROWS: Final[Mapping[Row, tuple[str, str]]] = {
     Row.ALLOWED: (causes.AWAITING_RELEASE, f"{_DELETED}, because you have set allow-missing"),
     Row.IN_USE: (
@@ -108,7 +108,7 @@ def explain_stop(situation: Situation, op: str, cause: str, in_use: Collection[s
     found = _most_serious(situation, verdicts)
     if cause == causes.RESOURCES_MISSING and found.cause in causes.ENDS_BY_ITSELF:
         return Explanation(cause)
-    if found.cause == causes.AWAITING_RELEASE:
+    if found.cause == causes.AWAITING_RELEASE and not (is_check and renamed):
         return found._replace(text=". ".join(filter(None, (found.text, NOTHING_TO_DO))))
     return found
 

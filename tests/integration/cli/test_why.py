@@ -10,7 +10,7 @@ from tests.integration.cli.checks import inspect
 from tests.support import situations
 from tests.support.command_line import CommandLine
 from tests.support.deletion_case import KINDS, Case, arguments_of
-from tests.support.environment import IDENTITY, TEAM, secret
+from tests.support.environment import IDENTITY, OPERATOR, TEAM, secret
 from tests.support.situations import DELETIONS, LIVE, LOCK_HOLDER, dependents, disallow_namespace
 from tests.support.steps import Scenario, delays, do, given, inject, reconcile, run_steps
 
@@ -631,20 +631,19 @@ def test_machine_without_an_owner_is_to_be_deleted_directly(captf: CommandLine, 
     assert f"kubectl delete terraformmachine -n {TEAM} m9 --wait=false" in captf.commands(case)
 
 
-def test_first_apply_that_waits_for_a_witness_names_that_machine(
-    captf: CommandLine, machine_case: Case
-) -> None:
+def test_first_apply_that_waits_for_a_test_names_that_machine(captf: CommandLine, machine_case: Case) -> None:
     harness = machine_case.harness
     harness.add("TerraformCluster", "prod")
     harness.settle("TerraformCluster", "prod")
-    without_resources = {"credentials": "aa", "providers": []}
+    without_resources = {"credentials": "aa", "providers": [], "knows_providers": True}
     harness.finish_job(harness.running_job("prod", op="apply"), verification=without_resources)
     harness.settle("TerraformCluster", "prod")
     harness.add("TerraformMachine", "older")
     harness.settle("TerraformMachine", "older")
-    with_older_key = {"credentials": "aa", "providers": ["example/cloud"]}
+    with_older_key = {"credentials": "aa", "providers": ["example/cloud"], "knows_providers": True}
     harness.finish_job(harness.running_job("older", op="apply"), verification=with_older_key)
     harness.settle("TerraformMachine", "older")
+    harness.client.patch(SECRET, f"{IDENTITY}-credentials", {"data": {"TOKEN": "bmV3"}}, OPERATOR)
     harness.add(machine_case.kind, machine_case.name)
     machine_case.settle()
     finding = first(captf, machine_case)
@@ -657,7 +656,7 @@ def test_destroy_that_cannot_find_its_resources_gets_only_the_matching_confirmat
     captf: CommandLine, case: Case
 ) -> None:
     case.destroying()
-    verification = {"credentials": "ab", "missing": 1, "blocked": True}
+    verification = {"credentials": "ab", "stop": "settings"}
     case.end("blocked", steps=("init", "plan"), tail="cannot find aws_vpc.this", verification=verification)
     case.settle()
     finding = first(captf, case)

@@ -78,7 +78,7 @@ def test_resource_with_another_name_gets_its_own_advice(
     captf: CommandLine, machine_case: Case, start: Callable[[Case], None], older: str
 ) -> None:
     start(machine_case)
-    verification = {"credentials": "a" * 24, "blocked": True}
+    verification = {"credentials": "a" * 24} | ({"stop": "renamed"} if older == "none" else {"blocked": True})
     fail(machine_case, older, "blocked", OLD_RENAMED, {"cause": RENAMED}, verification=verification)
     ends = [finding["ends"] for finding in captf.why(machine_case)["findings"]]
     assert any(one.startswith("the resource has its stored name again") for one in ends)

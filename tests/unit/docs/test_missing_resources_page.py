@@ -1,4 +1,4 @@
-"""The table in the page on missing resources is that of `release.decide`, and users get a text for each row."""
+"""The page on missing resources lists the rows of `release.decide`, and each row has a matching cause."""
 
 from __future__ import annotations
 
