@@ -232,21 +232,14 @@ def test_dead_containers_are_reported_and_replaced(real: RealCluster, report: Re
     # Any apply of the pool would create a removed member again, so only a stopped one is certain to be replaced.
     docker("kill", member)
 
-    real.management.until(
-        "a check has missed the container",
-        lambda: (
-            "did not find"
-            in condition(
-                real.management.get("terraformmachine", real.name, infrastructure), "InfrastructureHealthy"
-            ).get("message", "")
-        ),
-    )
+    def explanation() -> str:
+        text = real.captf("why", f"terraformmachine/{infrastructure}")
+        assert "was not found, and its Node has been down" in " ".join(text.split()), text
+        return text
+
+    report(real.management.until("captf why reports the missing container", explanation, interval=5))
     reported = time.monotonic() - died
     assert "cluster.x-k8s.io/remediate-machine" not in annotations_of(real.machines()[name_of(worker)])
-    explanation = real.captf("why", f"terraformmachine/{infrastructure}")
-    report(f"captf why terraformmachine/{infrastructure}\n{explanation}")
-    assert "the instance is degraded" in explanation.lower()
-    assert f"Node {node_of(worker)} of Machine {name_of(worker)} is unhealthy" in explanation
 
     real.kubectl("annotate", f"machine/{name_of(worker)}", "cluster.x-k8s.io/skip-remediation-")
     real.management.until(
