@@ -67,7 +67,7 @@ def destroy_as_printed(captf: CommandLine, case: Case) -> None:
     case.settle()
     run = case.harness.client.get(SECRET, per_run_secret(name_of(case.job("destroy"))), TEAM)
     request = b"".join(map(b64decode, run["data"].values())).replace(b" ", b"")
-    assert b'"restored":["*"]' in request, "the Job must compare the names, because an ID may be reused"
+    assert b'"is_restored":true' in request, "the Job must compare the names, because an ID may be reused"
 
 
 @TOOLS

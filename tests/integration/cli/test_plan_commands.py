@@ -7,6 +7,7 @@ import os
 import pty
 import subprocess
 from collections.abc import Callable
+from dataclasses import asdict
 from pathlib import Path
 
 import pytest
@@ -72,8 +73,10 @@ def planned(case: Case, version: int = 2, **report: str) -> str:
     case.spec(source={"image": f"example.com/modules/x:v{version}"})
     case.settle()
     job = case.job()
-    save_report(case.harness, job, "plan", {"hash": SUMMARY["hash"], "diff": DIFF, **report})
-    case.end("succeeded" if job in case.jobs("plan") else "blocked", plan=SUMMARY, steps=("init", "plan"))
+    save_report(case.harness, job, "plan", {"hash": SUMMARY.hash, "diff": DIFF, **report})
+    case.end(
+        "succeeded" if job in case.jobs("plan") else "blocked", plan=asdict(SUMMARY), steps=("init", "plan")
+    )
     case.settle()
     return str(case.status["pendingPlanRef"]["name"])
 
@@ -106,7 +109,7 @@ def test_plan_is_shown_and_approved_by_its_name_or_its_object(case: Case, alice:
     repeated = alice.run("plan", "approve", name)
     assert (repeated.code, "is already approved" in repeated.text) == (0, True)
     case.settle()
-    assert f"--expect-plan={SUMMARY['hash']}" in arguments_of(case.job("apply"))
+    assert f"--expect-plan={SUMMARY.hash}" in arguments_of(case.job("apply"))
 
 
 @pytest.mark.real_apiserver

@@ -186,6 +186,8 @@ def test_upgrade_changes_nothing_and_the_work_can_be_finished(
     load(harness, version, f"{kind}: {situation}")
     before = states_and_changes(harness)
     case.settle()
+    if waiting.retried and case.status_and_reason(waiting.condition) == "Unknown/WaitingForClusterOperation":
+        start_apply(case)
     assert states_and_changes(harness) | {waiting.retried: None} == before | {waiting.retried: None}
     assert case.status_and_reason(waiting.condition) == waiting.reported
 
