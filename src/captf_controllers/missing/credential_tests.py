@@ -126,7 +126,7 @@ def _ask(
 def _waiting_for(owners: Sequence[Owner]) -> Blocker:
     first = owners[0]
     text = (
-        "The credentials have changed. Waiting for a refresh of "
+        "No Job has tested the current credentials. Waiting for a refresh of "
         f"{' or '.join(f'{one.kind} {one.name}' for one in owners[:MAX_TESTERS])} to show that they select the same "
         f"cloud account and region. To see its progress, run captf why {first.kind.lower()} {first.name} "
         f"-n {first.namespace}"
