@@ -63,12 +63,6 @@ def needs_person(fleet: Fleet) -> bool:
     return classify(fleet.env.get(*POOL_REF)).needs_person
 
 
-def waits_for_user(fleet: Fleet) -> bool:
-    """Return whether the request of the newest destroy has an entry that only a user can release."""
-    destroys = [run for run in fleet.env.cloud.runs.values() if run.op == "destroy" and run.initialized]
-    return bool(destroys[-1].verification.request.asked)
-
-
 def published(fleet: Fleet) -> set[str]:
     """Return the members in `spec.providerIDList`."""
     return {one.removeprefix("noop:///") for one in fleet.env.get(*POOL_REF)["spec"]["providerIDList"]}
@@ -151,7 +145,7 @@ def test_destroy_of_the_pool_waits_for_a_moved_member(fleet: Fleet, can_refresh:
         actions.cut_off_node(env, member, True)
     fleet.run(3 * BACKOFF_SECONDS)
     assert env.cloud.tracked(POOL_REF) == resources
-    assert waits_for_user(fleet)
+    assert needs_person(fleet)
 
     end_move(fleet, ref, end, POOL_REF)
     fleet.wait_until_destroyed(POOL_REF, within=3 * BACKOFF_SECONDS)
@@ -187,7 +181,7 @@ def test_retained_state_keeps_a_moved_member(fleet: Fleet, successor: str, tmp_p
     assert {*env.cloud.existing} == resources
     assert missing_vms(fleet) == {ref.name}
     if successor == "command":
-        assert waits_for_user(fleet)
+        assert needs_person(fleet)
         return
 
     # The member has no provider ID, because the outputs lack its VM.
@@ -335,7 +329,7 @@ def test_destroy_that_cannot_refresh_starts_the_ten_minutes(fleet: Fleet, was_of
     fleet.run(OUTLIVE_SECONDS + 2 * JOB_SECONDS)
     actions.cut_off_node(env, ref, True)
     fleet.run(3 * BACKOFF_SECONDS)
-    assert (missing_vms(fleet), waits_for_user(fleet)) == ({ref.name}, True)
+    assert (missing_vms(fleet), needs_person(fleet)) == ({ref.name}, True)
     assert env.cloud.tracked(ref) == resources
 
     env.cloud.migrated.clear()
@@ -532,7 +526,7 @@ def test_destroy_lists_each_moved_member_and_no_other(module_env: CheckedEnviron
     migrate(fleet, moved[0])
     actions.delete(module_env, POOL_REF)
     fleet.run(BACKOFF_SECONDS)
-    assert (missing_vms(fleet), waits_for_user(fleet)) == ({ref.name for ref in moved}, True)
+    assert (missing_vms(fleet), needs_person(fleet)) == ({ref.name for ref in moved}, True)
 
 
 def test_destroy_with_a_wrong_key_lists_no_other_member(fleet: Fleet, tmp_path) -> None:
