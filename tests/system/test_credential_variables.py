@@ -101,7 +101,9 @@ def test_machines_are_destroyed_after_their_password_was_rotated(tenant: Tenant,
     new = tenant.machine("new", **spec)
     new.wait_ready()
     for secret in tenant.client.list(SECRET, tenant.namespace):
-        holds_password = any(b"second-password" in base64.b64decode(each) for each in secret["data"].values())
+        holds_password = any(
+            b"second-password" in base64.b64decode(each) for each in secret.get("data", {}).values()
+        )
         assert holds_password == (secret["metadata"]["name"] in ("key", "captf-copy-secret-key"))
     password.write_text("third-password")
     set_key("third-password")

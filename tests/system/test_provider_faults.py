@@ -38,7 +38,7 @@ resource "hv_vm" "record" {
 #: The role and the additional code of each module.
 SOURCES = {
     "vm": ("machine", 'resource "hv_vm" "this" { name = var.machine_name }\n'),
-    "device": ("machine", 'resource "hv_device" "this" { name = var.machine_name }\n'),
+    "disk": ("machine", 'resource "hv_disk" "this" { name = var.machine_name }\n'),
     "network": ("cluster", NETWORK),
     "alias": ("cluster", NETWORK + ALIAS),
 }
@@ -127,11 +127,11 @@ def test_failed_creation_is_explained(user: Administrator) -> None:
 
 def test_drift_and_outage_are_explained(user: Administrator) -> None:
     # Another name of a VM would not be drift, but stop the Job.
-    machine = user.machine("m1", module="device", jobs={"failedJobsHistoryLimit": 1})
+    machine = user.machine("m1", module="disk", jobs={"failedJobsHistoryLimit": 1})
     machine.wait_ready()
     user.hypervisor.edit(100, name="renamed")
     user.tenant.captf("drift", "tfm", "m1")
-    machine.wait_condition("DriftDetected", "True/DriftReported", containing="(module.role.hv_device.this)")
+    machine.wait_condition("DriftDetected", "True/DriftReported", containing="(module.role.hv_disk.this)")
     user.hypervisor.inject("m1", "outage")
     user.hypervisor.inject("renamed", "outage")
     user.tenant.captf("refresh", "tfm", "m1")

@@ -2,28 +2,21 @@
 
 from __future__ import annotations
 
-import base64
-import gzip
-import json
 import shutil
 from collections.abc import Iterator
-from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
-from tests.support.state_secrets import payload
 from tests.system.cloud import Cloud
 from tests.system.installation import Installation
+from tests.system.missed_machines import backdate_miss
 from tests.system.places import SERVERS, Places, write_mirror
-from tests.system.tenant import Tenant, Workload
+from tests.system.tenant import Tenant
 
 from captf_controllers.api import annotations as keys
-from captf_controllers.api.kinds import MACHINE
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import MODULES, find_runtime
-from captf_controllers.runner.missing.entries import MissingList
-from captf_controllers.runner.missing.states import list_in, with_list
-from captf_runtime.objects import SECRET, format_time
+from captf_runtime.objects import SECRET
 
 IMAGES = {role: f"example.com/tests/placed-{role}:v1" for role in ("cluster", "machine")}
 
@@ -57,25 +50,6 @@ def replace_key(tenant: Tenant, key: str) -> None:
     tenant.client.patch(SECRET, "cloud-credentials", change, manifests.SYSTEM_NAMESPACE)
 
 
-def backdate_miss(machine: Workload) -> None:
-    """Move the first miss and the failure of the Node into the past, so that the test does not wait for the release."""
-    client, namespace = machine.tenant.client, machine.tenant.namespace
-    earlier = format_time(datetime.now(UTC) - timedelta(minutes=5))
-    down = {"type": "NodeReady", "status": "Unknown", "reason": "NodeReadyUnknown", "message": ""}
-    conditions = client.get(MACHINE, machine.name, namespace)["status"]["conditions"]
-    status = {"conditions": [*conditions, down | {"lastTransitionTime": earlier}]}
-    client.patch(MACHINE, machine.name, {"status": status}, namespace, subresource="status")
-
-    name = f"tfstate-default-{machine.suffix}"
-    state = json.loads(
-        gzip.decompress(base64.b64decode(client.get(SECRET, name, namespace)["data"]["tfstate"]))
-    )
-    entries = tuple(entry._replace(since=earlier) for entry in list_in(state).entries)
-    edited = payload(json.dumps(with_list(state, MissingList(entries))).encode())
-    client.patch(SECRET, name, {"data": {"tfstate": base64.b64encode(edited).decode()}}, namespace)
-    machine.backdate_jobs(3600)
-
-
 @pytest.mark.long
 def test_wrong_region_and_wrong_key_wait_but_a_rotated_key_does_not(tenant: Tenant, cloud: Places) -> None:
     cluster = tenant.ready_cluster(image=IMAGES["cluster"], variables={"servers": ["gateway"]})
@@ -107,6 +81,7 @@ def test_wrong_region_and_wrong_key_wait_but_a_rotated_key_does_not(tenant: Tena
     machine.wait_condition(
         "ApplyJobSucceeded", "False/DestroyFailed", containing='["m1"]. Nothing was changed'
     )
-    backdate_miss(machine)
+    backdate_miss(tenant.client, tenant.namespace, machine.name)
+    machine.backdate_jobs(3600)
     machine.wait_deleted()
     assert cloud.servers() == ["prod.east/gateway"]

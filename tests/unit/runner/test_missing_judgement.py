@@ -368,6 +368,12 @@ def test_report_shows_what_the_job_has_found_and_what_remains_to_find(
     assert report.providers == providers
 
 
+def test_report_is_incomplete_if_a_miss_is_neither_listed_nor_spared() -> None:
+    assert not judge(machine(), refresh(renamed="vm.a"), "apply").report.is_complete
+    released = machine(released=[RENAMED_VM.digest])
+    assert judge(released, refresh(renamed="vm.a", listed=[RENAMED_VM]), "apply").report.is_complete
+
+
 @pytest.mark.parametrize("listed", [[], [VM._replace(is_confirmed=False)]])
 def test_confirmation_is_reported_as_a_new_miss(listed: list[Entry]) -> None:
     judgement = judge(machine(), refresh("", "vm.a", listed=listed), "refresh")

@@ -82,6 +82,11 @@ def test_all_but_the_accessories_are_vms_if_the_provider_id_names_no_other_resou
     assert vms(describe(resources, MACHINE, **outputs)) == "box.a libvirt_domain.gateway"
 
 
+def test_provider_id_of_one_member_shows_all_resources_of_its_block_to_be_vms() -> None:
+    resources = {of(A, "box"): {"id": "1"}, of(B, "box"): {"id": "2"}, of(B, "other"): {"id": "3"}}
+    assert vms(describe(resources, POOL, provider_id_list=["cloud://1"])) == f"{of(A, 'box')} {of(B, 'box')}"
+
+
 def test_only_the_type_shows_a_vm_of_a_cluster() -> None:
     assert vms(describe({"box.a": {}, "vm.gateway": {}}, {})) == "vm.gateway"
 
