@@ -217,10 +217,12 @@ class Evidence:
     @property
     def destroy_succeeded(self) -> bool:
         """True if the object is terminating and a destroy Job has destroyed its resources."""
+        if not self.deleting or self.ineffective_destroy:
+            return False
         newest = self.jobs.newest("apply", "destroy")
         if newest is None:  # The Jobs are deleted, and an earlier cleanup failed to remove the finalizer.
-            return self.deleting and self.previous.destroy_succeeded
-        return self.deleting and newest.op == "destroy" and newest.succeeded and not self.ineffective_destroy
+            return self.previous.destroy_succeeded
+        return newest.op == "destroy" and newest.succeeded
 
     def stop_signals(self, policy: DeletionPolicy) -> StopSignals:
         """Return the facts about a deletion that can stop the object's active Job. The object is not paused."""

@@ -91,6 +91,11 @@ class Previous:
         return self._destroy is not None and self._destroy.outcome == "Succeeded"
 
     @property
+    def successful_destroy(self) -> str:
+        """The name of the last destroy Job if it succeeded, or ""."""
+        return (self._destroy.job or "") if self._destroy and self.destroy_succeeded else ""
+
+    @property
     def failed_destroy(self) -> FailedJob | None:
         """The last destroy Job if it failed, with the error from its pod."""
         if (destroy := self._destroy) is None or destroy.outcome != "Failed":

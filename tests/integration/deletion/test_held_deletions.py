@@ -305,13 +305,28 @@ def test_deletion_is_held_if_the_destroy_ran_on_a_different_state(case: Case) ->
     )
 
 
-def test_deletion_is_also_held_if_that_destroy_job_is_deleted_during_a_pause(case: Case) -> None:
+@pytest.mark.parametrize("has_old_crd", [False, True])
+def test_deletion_is_also_held_if_that_destroy_job_is_deleted_during_a_pause(
+    case: Case, has_old_crd: bool
+) -> None:
     ineffective_destroy(case)
     do.pause(case)
     case.reconcile()
+    if has_old_crd:
+        case.patch({"status": dict.fromkeys(("pause", "deletion", "lastObserved"))}, subresource="status")
     run_steps(case, do.delete_all_jobs, do.unpause)
     case.reconcile()
     run_steps(case, reconcile.requeues(delays.POLL, "StateLost"))
+
+
+@pytest.mark.parametrize(
+    ("change", "reason"), [(inject.lost_state, "StateLost"), (inject.corrupt_state, "StateCorrupt")]
+)
+def test_deletion_stays_held_if_the_state_of_that_destroy_is_lost(
+    case: Case, change: Step, reason: str
+) -> None:
+    ineffective_destroy(case)
+    run_steps(case, do.settle, change, reconcile.requeues(delays.POLL, reason, "DestroyFailed"))
 
 
 # Each reason

@@ -46,7 +46,7 @@ def failed_job_deleted(case: Case) -> None:
     delete_jobs(case)
 
 
-def destroyed_and_not_released(case: Case) -> None:
+def fail_to_release(case: Case) -> None:
     """The cleanup has deleted the state, but the removal of the finalizer has failed."""
     situations.destroyed(case)
     removal = Match(verb="patch", resource=KINDS[case.kind].plural, subresource="")
@@ -54,8 +54,12 @@ def destroyed_and_not_released(case: Case) -> None:
     with suppress(ApiError):
         case.reconcile()
     fault.remove()
-    delete_jobs(case)
     assert (case.released, case.states()) == (False, [])
+
+
+def destroyed_and_not_released(case: Case) -> None:
+    fail_to_release(case)
+    delete_jobs(case)
 
 
 STAGES = {

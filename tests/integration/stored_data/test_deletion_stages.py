@@ -8,11 +8,12 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from tests.integration.stored_data.deletion_stages import STAGES
+from tests.integration.stored_data.deletion_stages import STAGES, delete_jobs, fail_to_release
 from tests.integration.stored_data.recordings import load
 from tests.support import situations
 from tests.support.deletion_case import Case
 from tests.support.environment import IDENTITY, Harness
+from tests.support.steps import do, run_steps
 
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.observe.previous import read_previous
@@ -87,6 +88,11 @@ def test_deletion_finishes_with_a_part_of_its_status(
     STAGES[stage](machine_case)
     machine_case.patch({"status": dict.fromkeys(removed)}, subresource="status")
     finish_after_restart(machine_case, stage)
+
+
+def test_verified_destroy_still_counts_if_its_job_is_deleted_during_a_pause(machine_case: Case) -> None:
+    run_steps(machine_case, fail_to_release, do.pause, do.settle, delete_jobs, do.unpause)
+    finish_after_restart(machine_case, "destroy succeeded")
 
 
 SITUATIONS = {

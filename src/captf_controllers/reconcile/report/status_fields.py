@@ -85,8 +85,10 @@ def _last_destroy(results: Results, recorded: DestroyResult | None) -> DestroyRe
     # A new Job can have the name of one that was deleted.
     if recorded is not None and recorded.job == newest.name and (newest.is_reread or not newest.is_new):
         return recorded
-    if results.destroy_succeeded and results.is_destroy_checked:
-        return DestroyResult(outcome="Succeeded", job=newest.name)
+    # A Job stays new if the cleanup has deleted the state, and the removal of the finalizer has then failed.
+    success = DestroyResult(outcome="Succeeded", job=newest.name)
+    if results.destroy_succeeded and (results.is_destroy_checked or recorded == success):
+        return success
     # The recorded result is outdated, and the newest Job is no verified success.
     return None
 
