@@ -23,6 +23,7 @@ from captf_controllers.observe.evidence import Evidence, retained_by
 from captf_controllers.reconcile.outcome_recorder import PERMANENT_ERRORS
 from captf_controllers.reconcile.scope import Scope
 from captf_controllers.runner.plan.resource_types import without_keys
+from captf_controllers.runner.redaction import REPLACEMENT
 from captf_controllers.state.backups import fetch_backup, list_backups
 from captf_controllers.state.descriptions import Description, Resources, left_behind, managed_resources
 from captf_controllers.state.not_found_notes import (
@@ -114,11 +115,30 @@ def forgotten_addresses(evidence: Evidence) -> list[str]:
 
 
 def note_forgotten(scope: Scope) -> None:
-    """Note the resources that a Job forgets. Call this before a new backup, which may describe their successors."""
-    if addresses := forgotten_addresses(scope):
+    """Note the resources that a Job has forgotten. Until that Job ends, the runner's list is their record.
+
+    Call this before a new backup, which may describe their successors.
+    """
+    if scope.jobs.active is None and (addresses := forgotten_addresses(scope)):
+        resources = _without_tracked(scope.client, scope, _described(scope.client, scope, addresses))
         # Without a Job's name, no withdrawal changes the note.
-        _try_to_note(scope, _described(scope.client, scope, addresses), "Forgotten", PERMANENT_ERRORS)
+        _try_to_note(scope, resources, "Forgotten", PERMANENT_ERRORS)
         scope.record(transitions.forgotten_noted(scope.ledger))
+
+
+def _without_tracked(client: Verbs, evidence: Evidence, resources: Resources) -> Resources:
+    """Omit the resources that a failed Job has left in the state. A user might delete them because of a note.
+
+    Without a result, the Job's pod may still be running. A successor differs only by its visible ID.
+    """
+    job = evidence.jobs.newest("apply", "destroy")
+    if job is None or job.succeeded or job.result is None or job.result.unsaved_state:
+        return resources
+    tracked: set[tuple[str, str]] = set()
+    with suppress(StateUnreadable):
+        stored = stored_resources(client, evidence.owner)
+        tracked = {(address, one.id) for address, one in stored.items() if one.id not in ("", REPLACEMENT)}
+    return {address: one for address, one in resources.items() if (address, one.id) not in tracked}
 
 
 def _described(client: Verbs, evidence: Evidence, addresses: Collection[str]) -> Resources:

@@ -183,6 +183,26 @@ def test_note_of_a_forgotten_resource_does_not_depend_on_the_result(
         assert ledger_keys.FORGOTTEN not in annotations_of(client.get(SECRET, durable, TEAM))
 
 
+@pytest.mark.parametrize(
+    ("remaining", "unsaved_state", "is_noted"),
+    [(DISK, "", False), (DISK | {"id": "vol-8"}, "", True), (DISK, "the API server is down", True)],
+    ids=["still tracked", "replaced", "state not saved"],
+)
+def test_failed_apply_notes_no_resource_that_is_still_in_the_state(
+    captf: CommandLine, cluster_case: Case, remaining: dict[str, object], unsaved_state: str, is_noted: bool
+) -> None:
+    provision(case := cluster_case, hv_vm=VM, hv_disk=DISK)
+    do.change_variables(case)
+    case.settle()
+    listed = {"metadata": {"annotations": {ledger_keys.FORGOTTEN: json.dumps({"addresses": ["hv_disk.a"]})}}}
+    case.harness.client.patch(SECRET, names.durable_inputs_secret(case.kind, case.name), listed, TEAM)
+    case.settle()
+    store(case, hv_vm=VM, hv_disk=remaining)
+    case.end("failed", unsaved_state=unsaved_state)
+    case.settle()
+    assert notes(captf) == ([("Forgotten", ["hv_disk.a vol-7"])] if is_noted else [])
+
+
 def test_resource_that_a_destroy_forgets_is_noted(captf: CommandLine, machine_case: Case) -> None:
     provision(machine_case, hv_vm=VM, hv_disk=DISK)
     machine_case.delete()
