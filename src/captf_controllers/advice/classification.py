@@ -76,7 +76,7 @@ _LIVE_ORDER: Final = (
 )
 _RETRIED: Final = reasons.REASONS.that(Is.RETRIED)
 _TRANSIENT: Final = reasons.REASONS.that(Is.TRANSIENT)
-#: The summary for each cause of `Deleting` that comes from a terminating namespace.
+#: The summary for each cause of `Deleting` or `DeletionBlocked` that comes from a terminating namespace.
 _NEEDS_RESCUE: Final = {
     causes.NAMESPACE_TERMINATING: "the namespace is terminating, so no Job can start; see captf rescue",
     causes.AWAITING_RESCUE: "the terminating namespace would delete the retained state; see captf rescue",
@@ -197,10 +197,11 @@ def _urgency(classification: Classification) -> int:
 
 def _stopped(obj: Object, status: WorkspaceStatus, conditions: Conditions) -> Classification | None:
     """Classify an object that needs a rescue or is externally managed, whatever its other conditions report."""
-    deleting = conditions.get(types.DELETING) if is_deleting(obj) else None
-    # A terminating namespace also rejects the runner's ServiceAccount, but that is only a consequence.
-    if deleting and (summary := _NEEDS_RESCUE.get(stored_observations(status)[types.DELETING].cause)):
-        return Classification("attention", deleting.reason, summary, deleting.last_transition_time)
+    # A terminating namespace also loses the credentials and the ServiceAccount, but that is only a consequence.
+    waits = (types.DELETING, types.DELETION_BLOCKED) if is_deleting(obj) else ()
+    for wait in filter(None, map(conditions.get, waits)):
+        if summary := _NEEDS_RESCUE.get(stored_observations(status)[wait.type].cause):
+            return Classification("attention", wait.reason, summary, wait.last_transition_time)
     if keys.MANAGED_BY in annotations_of(obj):
         found = Classification("paused", "ExternallyManaged", "managed by another system")
         return _with_rejection(found, status, conditions)

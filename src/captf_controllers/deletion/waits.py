@@ -271,9 +271,11 @@ def for_blocker(
         condition = _failure(reason, f"Destroy waits until the identity allows this namespace again{why}")
     elif reason in (causes.NO_CREDENTIALS, TERMINATING):
         cause = f"The {operation} Job waits for its credentials: {detail}"
-        condition = messages.deleting(cause, reason, detail)
         if reason == TERMINATING:
+            # The missing credentials are only a consequence, so `captf why` names the namespace instead.
+            detail = f"Namespace {facts.subject.namespace} is terminating, so no {operation} Job can start."
             advice = "To destroy from another namespace, use captf rescue."
+        condition = messages.deleting(cause, reason, detail)
     elif reason in DESTROY_HOLDS:
         condition = messages.deleting(f"{HELD_PREFIX}{detail}", reason, detail)
     elif reason == NO_INPUTS:
@@ -291,7 +293,8 @@ def for_blocker(
         condition = Observation(condition_type(operation), types.UNKNOWN, reason, detail, cause=cause)
         if reason == reasons.WAITING_FOR_DRAIN and facts.abandon_requested and not facts.drain:
             advice = f"The abandon takes effect if a drain lasts {BLOCKED_DRAIN_MINUTES} minutes."
-    return wait(facts.subject, reason, blocker.requeue_after, condition, context, advice)
+    found = wait(facts.subject, reason, blocker.requeue_after, condition, context, advice)
+    return replace(found, detail=detail) if reason == TERMINATING else found
 
 
 def for_rejected_start(subject: Subject, operation: str, why: str, context: Context) -> Wait:

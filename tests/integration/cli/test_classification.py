@@ -15,7 +15,7 @@ from tests.support.deletion_case import Case
 from tests.support.environment import OUTPUTS, TEAM, Harness
 from tests.support.node_reports import TERMINATED, report_node
 from tests.support.situations import Situation
-from tests.support.steps import do
+from tests.support.steps import do, inject, run_steps
 
 from captf_controllers.api.annotations import MANAGED_BY, PAUSED
 from captf_controllers.api.kinds import GROUP, MACHINE
@@ -125,6 +125,23 @@ def test_why_and_the_metrics_report_every_problem_that_top_shows(
         cluster = why_cluster(captf, case)
         assert not cluster["healthy"]
         assert kind == "TerraformCluster" or f"{kind} {case.name}: " in str(cluster["findings"])
+
+
+def test_terminating_namespace_is_reported_instead_of_the_credentials(
+    captf: CommandLine, machine_case: Case
+) -> None:
+    (case := machine_case).provision()
+    run_steps(
+        case, inject.lost_credentials, inject.lost_service_account, do.delete_namespace, do.delete, do.settle
+    )
+    case.harness.delete("TerraformCluster", case.cluster)
+    case.harness.settle("TerraformCluster", case.cluster)
+    shown = rows(captf)
+    for name, why in ((case.name, captf.why(case)), (case.cluster, why_cluster(captf, case))):
+        assert "the namespace is terminating" in shown[name]["summary"]
+        message = why["findings"][0]["message"]
+        assert f"Namespace {TEAM} is terminating, so no destroy Job can start." in message
+        assert "credentials" not in message
 
 
 def test_series_ends_with_its_cause(machine_case: Case) -> None:

@@ -39,6 +39,26 @@ def test_missing_or_empty_state_is_restored_on_request(case: Case, scenario: Sce
     )
 
 
+@scenarios(Scenario(inject.lost_state), Scenario(inject.corrupt_state), Scenario(inject.lost_all_secrets))
+def test_loss_of_the_state_is_no_change_of_the_inputs(case: Case, scenario: Scenario) -> None:
+    run_steps(case, given.provisioned, do.settle, scenario, do.settle)
+    assert case.status_and_reason("StateReadable").startswith("False/")
+    assert case.status_and_reason("InputsApplied") == "True/InputsApplied"
+
+
+def test_edit_during_the_loss_of_the_state_is_pending(mutable_case: Case) -> None:
+    run_steps(
+        mutable_case,
+        given.provisioned,
+        inject.lost_state,
+        do.settle,
+        check.condition("InputsApplied", "True", "InputsApplied"),
+        do.change_variables,
+        do.settle,
+        check.condition("InputsApplied", "False", "ApplyPending"),
+    )
+
+
 def test_state_deleted_during_adoption_is_reported_as_lost(case: Case) -> None:
     """If the state counted as never created, the next apply would duplicate the infrastructure."""
     run_steps(case, given.running_apply, do.succeed_job)

@@ -83,6 +83,11 @@ def test_machine_applies_again_with_its_applied_values(digest, image):
     assert (values.image, values.run_inputs(INPUTS.job)) == (image, INPUTS)
 
 
+def test_destroy_warns_if_the_inputs_of_the_state_are_not_stored():
+    values = choose_values("destroy", applied(MACHINE), SPEC, replace(SITUATION, state_hash="other"))
+    assert "that produced the state: those are no longer stored, so the last" in values.warning
+
+
 def test_machine_cannot_apply_again_without_stored_inputs():
     assert choose_values("apply", empty(MACHINE), SPEC, SITUATION) is None
 
