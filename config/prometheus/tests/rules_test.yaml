@@ -62,6 +62,14 @@ tests:
         description: Destroy Jobs of TerraformCluster objects have been failing for 30 minutes. The infrastructure still exists and may incur costs. Run captf why on the deleting objects.
         runbook_url: https://captf.invalid/docs/reference/alerts.md#captfdestroystuck
         dashboard_path: /d/captf?viewPanel=2
+- name: the destroy of a deleted VM stops twice before its release
+  interval: 1m
+  input_series:
+  - series: captf_jobs_total{kind="TerraformMachine",op="destroy",result="blocked"}
+    values: 0x9 1 1 2x200
+  alert_rule_test:
+  - alertname: CAPTFDestroyStuck
+    eval_time: 40m
 - name: a destroy that failed once and is not tried any more
   interval: 1m
   input_series:

@@ -137,7 +137,12 @@ class FinishedJob:
 
     @property
     def result_label(self) -> JobResult:
-        """The value of the `result` label in the Job metrics."""
+        """The value of the `result` label in the Job metrics.
+
+        The destroy or check of each deleted VM stops a few times before its release, which must start no alert.
+        """
+        if self.resources_missing and self.op != "apply":
+            return "blocked"
         flags: tuple[JobResult, ...] = ("succeeded", "blocked", "plan_changed", "deadline", "interrupted")
         return next((flag for flag in flags if getattr(self, flag)), "failed")
 

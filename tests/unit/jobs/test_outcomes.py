@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+from dataclasses import replace
 
 import pytest
 from tests.support.job_objects import at, job, job_object, pod, pod_object, result
@@ -121,6 +122,14 @@ def test_outcome_is_classified_and_restored_from_annotations(api, job_fields, po
     ) & OUTCOME_ANNOTATIONS.keys()
     assert flags(later) == flags(first) - {"pull_failed", "image_invalid"}
     assert later.plan_hash == ("p2:ab" if first.result and first.result.plan else "")
+
+
+@pytest.mark.parametrize(
+    ("op", "label"), [("destroy", "blocked"), ("refresh", "blocked"), ("apply", "failed")]
+)
+def test_only_an_apply_that_stops_for_a_missing_resource_counts_toward_the_alerts(op, label):
+    stopped = replace(classify(job(op=op, **FAILED), []), resources_missing=True)
+    assert stopped.result_label == label
 
 
 @pytest.mark.parametrize(
