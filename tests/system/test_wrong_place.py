@@ -13,7 +13,6 @@ from tests.system.missed_machines import backdate_miss
 from tests.system.places import SERVERS, Places, write_mirror
 from tests.system.tenant import Tenant
 
-from captf_controllers.api import annotations as keys
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import MODULES, find_runtime
 from captf_runtime.objects import SECRET
@@ -70,7 +69,7 @@ def test_wrong_region_and_wrong_key_wait_but_a_rotated_key_does_not(tenant: Tena
     machine.delete()
     missing = 'cannot find module.role.local_file.server["m1"] with credentials that no Job has tested'
     machine.wait_condition("ApplyJobSucceeded", "False/DestroyFailed", containing=missing)
-    assert keys.ALLOW_MISSING in tenant.captf("why", "terraformmachine", "m1")
+    assert "waiting for other objects to test" in tenant.captf("why", "terraformmachine", "m1")
     cluster.wait_condition("DriftJobSucceeded", "False/DriftJobFailed", containing="cannot find")
     assert cloud.servers() == servers
 
