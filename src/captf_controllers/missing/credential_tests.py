@@ -27,7 +27,7 @@ from captf_controllers.missing.tested_credentials import Tested, read_tested, st
 from captf_controllers.missing.testers import MAX_TESTERS, UNKNOWN_PROVIDER, Tester
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.runner.missing.verification import PodCredentials
-from captf_controllers.runner.protocol.verification import OTHER_PROVIDERS, StopCause
+from captf_controllers.runner.protocol.verification import OTHER_PROVIDERS, StopCause, VerificationReport
 from captf_runtime.client.errors import ApiError
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.log import Logger
@@ -68,10 +68,11 @@ def after_job(client: Verbs, cache: CacheReader, logger: Logger, evidence: Evide
     """Ask for a test if the newest Job has just reported that it needs one."""
     job = evidence.jobs.finished[0] if evidence.jobs.finished else None
     cluster = cluster_of(evidence)
-    if job is None or cluster is None or not _needs_test(job) or has_test_passed(cache, evidence, job):
+    if job is None or cluster is None or (report := job.verification) is None:
         return
-    report, found = job.verification, read_verification_request(client, job.job.reference)
-    if report is None or found is None:
+    if not _needs_test(job.op, report) or has_test_passed(cache, evidence, job):
+        return
+    if (found := read_verification_request(client, job.job.reference)) is None:
         return
     inputs, request = found
     # With wrong credentials, the check of each running machine would otherwise ask three more objects.
@@ -95,14 +96,11 @@ def has_test_passed(cache: CacheReader, evidence: Evidence, job: FinishedJob) ->
     return job.job.uses.accepted not in ("", tested_version(cache, cluster_of(evidence)))
 
 
-def _needs_test(job: FinishedJob) -> bool:
-    report = job.verification
-    if report is None or not report.untested:
+def _needs_test(op: str, report: VerificationReport) -> bool:
+    if not report.untested:
         return False
     # A pool's check counts toward the loss of a resource only with tested credentials.
-    return report.stop == StopCause.CREDENTIALS or (
-        job.op in BACKGROUND and report.stop != StopCause.SETTINGS
-    )
+    return report.stop == StopCause.CREDENTIALS or (op in BACKGROUND and report.stop != StopCause.SETTINGS)
 
 
 def _providers_to_find(

@@ -157,9 +157,10 @@ def is_lost(for_destroy: Verdict, checks: CheckSeries | None) -> bool:
 
     The second check must have begun after the release, so that no old miss meets a new outage of the Node.
     """
-    if for_destroy.row is not Row.DELETED or for_destroy.time is None or checks is None:
+    release_time = for_destroy.time if for_destroy.row is Row.DELETED else None
+    if release_time is None or checks is None:
         return False
-    return checks.newest >= second_check_time(for_destroy.time, checks)
+    return checks.newest >= second_check_time(release_time, checks)
 
 
 def second_check_time(release_time: datetime, checks: CheckSeries) -> datetime:

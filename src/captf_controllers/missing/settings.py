@@ -38,14 +38,7 @@ def compare_settings(ledger: Ledger, inputs: RunInputs, new_salt: str) -> Compar
     if verified is not None and verified.settings:
         salt, earlier = verified.salt, verified.settings
     elif applied := last_run_inputs(ledger):
-        applied = with_environment(applied, inputs)
-        if (applied.files, applied.image, source_of(applied)) == (
-            inputs.files,
-            inputs.image,
-            source_of(inputs),
-        ):
-            return Comparison(new_salt, (), {})
-        salt, earlier = new_salt, _hashes(role, applied, new_salt)
+        salt, earlier = new_salt, _hashes(role, with_environment(applied, inputs), new_salt)
     else:
         return Comparison(new_salt, (UNKNOWN_SETTINGS,), _hashes(role, inputs, new_salt))
     hashes = _hashes(role, inputs, salt)

@@ -39,9 +39,8 @@ class Entry(NamedTuple):
         return sha256(ascii(tuple(self)).encode()).hexdigest()[:16]
 
 
-_ENTRY_TYPE = {
-    name: "bool" if isinstance(value, bool) else "string" for name, value in Entry("")._asdict().items()
-}
+_TERRAFORM_TYPES = {bool: "bool", str: "string"}
+_ENTRY_TYPE = {name: _TERRAFORM_TYPES[type(value)] for name, value in Entry("")._asdict().items()}
 _TEXTS = ["list", "string"]
 
 

@@ -150,7 +150,7 @@ def _members_to_leave_out(findings: Findings, unreleased: Sequence[Entry]) -> fr
     address may pass to another member, so the member's name must be in each of its addresses.
     """
     request = findings.verification.request
-    if not (request.member_prefix and unreleased):
+    if not request.member_prefix:
         return frozenset()
     if not any(one.is_vm and one.machine for one in map(findings.resources.__getitem__, findings.found)):
         return frozenset()
@@ -176,8 +176,6 @@ def _stop_for_unread(findings: Findings, judgement: Judgement) -> Judgement | No
     """
     request = findings.verification.request
     unread = sorted(findings.refreshed.unread - findings.entries.keys())
-    if not unread:
-        return None
     names = join_limited(unread, 120)
     if doubt := _doubt(findings, unread):
         return replace(judgement, stop=Stop(doubt[0], unread, f"cannot refresh {names} {doubt[1]}"))
