@@ -11,7 +11,7 @@ from tests.unit.deletion.situation import FAILED, STARTABLE, Situation, decide
 from captf_controllers.advice import messages
 from captf_controllers.api import causes
 from captf_controllers.api.reasons import CRD_DELETED, LEFT_BEHIND, RUNNER_MISMATCH, SIDE_EFFECTS
-from captf_controllers.deletion import decision
+from captf_controllers.deletion import decision, waits
 from captf_controllers.deletion.decision import AdoptRetained, Cleanup, Start, Step
 from captf_controllers.deletion.waits import Wait
 from captf_controllers.jobs.blocker import Blocker
@@ -346,3 +346,34 @@ class TestMessages:
         assert texts.pop().startswith(
             "Waiting for 4 TerraformMachines (a, b, c and 1 more) and 1 TerraformMachinePool (p) of Cluster prod"
         )
+
+
+@pytest.mark.parametrize(
+    ("given", "expected"),
+    [
+        (facts(), Cleanup("no-state")),
+        (facts(dependents=[Dependent("TerraformMachine", "m2")]), None),
+        (facts(failed_creations=["server.main"]), None),
+        (facts(has_state=True), None),
+        (facts(**STATES["StateLost"]), None),
+        (facts(retained_by="earlier"), None),
+    ],
+    ids=["nothing", "dependents", "failed creation", "state", "held", "retained by another"],
+)
+def test_object_without_an_owner_skips_the_checks_only_with_nothing_to_destroy(
+    given: Situation, expected: Cleanup | None
+) -> None:
+    assert decision.decide_without_owner(given, given.state) == expected
+
+
+def test_object_without_an_owner_is_not_cleaned_up_before_its_state_is_checked() -> None:
+    assert decision.decide_without_owner(facts(), None) is None
+
+
+def test_externally_managed_object_is_retained_whatever_its_policy() -> None:
+    assert decision.decide_externally_managed(facts(policy="Destroy", abandon=UID)) == Cleanup("retained")
+
+
+def test_externally_managed_object_waits_for_a_rescue_and_offers_no_abandon() -> None:
+    step = decision.decide_externally_managed(facts(retain_loses_state=True))
+    assert step == waits.for_rescue(SUBJECT, can_abandon=False)
