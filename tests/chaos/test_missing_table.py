@@ -63,12 +63,12 @@ ROWS = [
         "It stays missing. The destroy spares that VM.",
         "Nothing",
     ),
-    ("A renamed instance", "Is Ready again", "Unchanged", "It accepts the new name.", "Nothing"),
+    ("A renamed instance", "Is Ready again", "Unchanged", "Checks fail.", "Restore its name."),
     (
-        "Anything",
+        "The instance",
         "Is down just after a pause",
         "Any",
-        "Jobs wait up to a minute for Cluster API to update the Machine.",
+        "The destroy waits a minute for Cluster API to update the Machine. The destroy finishes.",
         "Nothing",
     ),
 ]
@@ -84,17 +84,14 @@ def arrange(fleet: Fleet, ref: ObjectRef, missing: str, node: str, credentials: 
     else:
         assert credentials in ("Unchanged", "Any")
     match missing, node:
-        case "The instance", "Is down":
+        case "The instance", "Is down" | "Is down just after a pause":
             actions.delete_by_hand(fleet.env, ref, "server")
         case "The instance", "Is Ready" | "Has stayed Ready for ten minutes":
             cloud.migrated.update(ids)
         case "A disk or record", "Is Ready" | "Is down":
             actions.delete_by_hand(fleet.env, ref, "disk")
             cloud.stopped.update(ids if node == "Is down" else ())
-        case ("A renamed instance", "Is down" | "Is Ready again") | (
-            "Anything",
-            "Is down just after a pause",
-        ):
+        case "A renamed instance", "Is down" | "Is Ready again":
             cloud.offline.update(ids)
         case _:
             raise AssertionError("the test does not know this situation")
@@ -109,8 +106,8 @@ def arrange(fleet: Fleet, ref: ObjectRef, missing: str, node: str, credentials: 
     elif missing == "A renamed instance":
         cloud.offline.clear()
         rename(fleet, ref)
-        fleet.run(NODE_SECONDS + 1)
-    elif missing == "Anything":
+        fleet.run(NODE_SECONDS + REFRESH_SECONDS)
+    elif node == "Is down just after a pause":
         actions.pause_cluster(fleet.env, ref, True)
         fleet.run(5)
         actions.pause_cluster(fleet.env, ref, False)
@@ -145,15 +142,10 @@ def assert_result(fleet: Fleet, ref: ObjectRef, sentence: str) -> None:
         case "It stays missing":
             check(fleet, ref)
             assert (fleet.is_ready(ref), env.state_of(ref).ids) == (False, state.ids)
-        case "It accepts the new name":
-            fleet.wait_for(
-                "the name is stored", lambda: "restored-" in str(env.state_of(ref).document), REFRESH_SECONDS
-            )
-            assert fleet.is_ready(ref)
-        case "Jobs wait up to a minute for Cluster API to update the Machine":
-            check(fleet, ref)
-            assert "A pause has just ended" in env.condition(*ref, "DriftJobSucceeded")["message"]
-            fleet.wait_for("a Job starts", lambda: env.unfinished_jobs(ref), within=45)
+        case "The destroy waits a minute for Cluster API to update the Machine":
+            fleet.delete_machine(ref)
+            fleet.run(55)
+            assert env.cloud.tracked(ref) == resources
         case _:
             raise AssertionError(f"the test does not know the result {sentence!r}")
 
@@ -174,5 +166,9 @@ def test_row(module_env: CheckedEnvironment, row: tuple[str, ...]) -> None:
         actions.delete_by_hand(fleet.env, ref, "server")
         actions.confirm_destroy(fleet.env, ref, allow_missing=True)
         fleet.wait_until_destroyed(ref, within=300)
+    elif remedy == "Restore its name.":
+        fleet.env.cloud.new_names.clear()
+        fleet.wait_for("a check finds the VM", lambda: fleet.is_ready(ref), BACKOFF_SECONDS + JOB_SECONDS)
+        assert_result(fleet, ref, "The destroy finishes")
     else:
         assert remedy == "Nothing"
