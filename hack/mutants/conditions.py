@@ -52,7 +52,9 @@ class _Instrumenter(ast.NodeTransformer):
         # A pure function is called again with each mutant. For a constructor, that would change the object.
         is_repeatable = isinstance(node, ast.FunctionDef) and node.name != "__init__"
         if is_repeatable and any(map(_is_documented_as_pure, self._scopes)):
-            node.decorator_list.append(ast.Attribute(ast.Name(SWITCH, ast.Load()), "pure", ast.Load()))
+            is_cached = any(ast.unparse(one).endswith("cached_property") for one in node.decorator_list)
+            decorator = "cached" if is_cached else "pure"
+            node.decorator_list.append(ast.Attribute(ast.Name(SWITCH, ast.Load()), decorator, ast.Load()))
         self._scopes.pop()
         return node
 

@@ -42,26 +42,58 @@ RULES = {
             "unit/runner/test_triggers.py",
         ),
     ),
-    "verification": Rule(
+    "lookups": Rule(
         (
-            "runner/plan/not_found_verification.py",
-            "runner/plan/verification_request.py",
-            "runner/plan/verification_result.py",
+            "runner/missing/entries.py",
+            "runner/missing/findings.py",
+            "runner/missing/judgement.py",
+            "runner/missing/resources.py",
+            "runner/missing/states.py",
+            "runner/missing/verification.py",
         ),
         (
-            "unit/runner/test_restored_names.py",
-            "unit/runner/test_returned_members.py",
+            "unit/runner/test_missing_findings.py",
+            "unit/runner/test_missing_judgement.py",
+            "unit/runner/test_missing_resource_kinds.py",
+            "unit/runner/test_missing_states.py",
             "unit/runner/test_serials.py",
             "unit/runner/test_verification.py",
-            "unit/runner/test_verification_steps.py",
+        ),
+    ),
+    "release": Rule(
+        (
+            "migrations/missing_resources.py",
+            "missing/check_series.py",
+            "missing/release.py",
+            "missing/requests.py",
+            "missing/situation.py",
+        ),
+        (
+            "unit/missing/test_ledger_records.py",
+            "unit/missing/test_release.py",
+            "unit/missing/test_requests.py",
+            "unit/missing/test_situation.py",
+        ),
+    ),
+    "doubts": Rule(
+        (
+            "missing/credential_tests.py",
+            "missing/settings.py",
+            "missing/tested_credentials.py",
+            "missing/testers.py",
+        ),
+        (
+            "unit/missing/test_credential_tests.py",
+            "unit/missing/test_settings.py",
+            "unit/missing/test_tested_credentials.py",
+            "unit/missing/test_testers.py",
         ),
     ),
     "remediation": Rule(
-        ("remediation.py", "observe/exemptions.py", "pool/moved_members.py"),
+        ("remediation.py", "observe/exemptions.py"),
         (
             "unit/reconcile/test_exemptions.py",
             "unit/reconcile/test_remediation.py",
-            "unit/pool/test_moved_members.py",
         ),
     ),
     "guards": Rule(

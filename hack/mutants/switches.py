@@ -81,6 +81,22 @@ class Switches:
 
         return call
 
+    def cached(self, function: Callable[[object], object]) -> Callable[[object], object]:
+        """Decorate a cached property. A repeated call of its pure caller does not run it, so it is judged by itself."""
+        pure = self.pure(function)
+
+        @functools.wraps(function)
+        def call(instance: object) -> object:
+            in_caller = self._in_call
+            if self.disabled is None:
+                self._in_call = None
+            try:
+                return pure(instance)
+            finally:
+                self._in_call = in_caller
+
+        return call
+
     def _changes(self, number: int, repeat: Callable[[], object], result: object) -> bool:
         self.disabled = number
         try:

@@ -52,6 +52,20 @@ def test_neither_operand_decides():
 def test_crash():
     crash_unless(True)
 """
+CACHED_RULE = """
+"All methods are pure."
+from functools import cached_property
+
+class Node:
+    is_ready = True
+
+    @cached_property
+    def health(self):
+        return "good" if self.is_ready else "bad"
+
+    def describe(self):
+        return self.health
+"""
 STAGE = """
 import pathlib, sys
 from hack.mutants.__main__ import Stage, run_stage
@@ -59,8 +73,8 @@ sys.exit(run_stage(Stage([pathlib.Path("rule.py")], ["test_rule.py"], workers=2)
 """
 
 
-def run_mutants(folder: Path, tests: str) -> subprocess.CompletedProcess:
-    (folder / "rule.py").write_text(RULE)
+def run_mutants(folder: Path, tests: str, rule: str = RULE) -> subprocess.CompletedProcess:
+    (folder / "rule.py").write_text(rule)
     (folder / "test_rule.py").write_text(tests)
     environment = {"PYTHONPATH": str(REPOSITORY), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     environment["PYTEST_PLUGINS"] = "pytest_timeout"
@@ -87,6 +101,12 @@ def test_a_test_that_fails_without_a_mutant_is_reported_and_notices_nothing(tmp_
     assert "test_rule.py::test_broken" in result.stdout
     assert "4 of 8 mutants survive" in result.stdout
     assert result.returncode == 2
+
+
+def test_condition_in_a_cached_property_is_reached_through_its_pure_caller(tmp_path):
+    tests = "from rule import Node\ndef test_health():\n    assert Node().describe() == 'good'\n"
+
+    assert "0 of 1 mutants survive" in run_mutants(tmp_path, tests, CACHED_RULE).stdout
 
 
 @pytest.mark.parametrize(
