@@ -32,7 +32,8 @@ _ROWS: Final[Mapping[Row, tuple[str, str]]] = {
     Row.ALLOWED: (causes.AWAITING_RELEASE, f"{_DELETED}, because you have set allow-missing"),
     Row.IN_USE: (
         causes.MAY_BE_IN_USE,
-        "No apply creates {name} again, because its Machine may be in use. If it is lost, delete the Machine",
+        "No apply creates {name} again, because its Machine may be in use. If the VM was deleted, delete the "
+        "Machine. If another resource was deleted, remove it with captf state rm",
     ),
     Row.EARLIER_RELEASE: (
         causes.MOVED,
