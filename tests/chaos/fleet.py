@@ -24,7 +24,7 @@ from tests.support import pull_errors
 from tests.support.environment import IDENTITY, OPERATOR, TEAM
 
 from captf_controllers.api import labels, names
-from captf_controllers.api.kinds import MACHINE, OWNER_KINDS, TERRAFORM_MACHINE_POOL_MACHINE
+from captf_controllers.api.kinds import MACHINE, OWNER_KINDS, TERRAFORM_MACHINE_POOL_MACHINE, TERRAFORM_PLAN
 from captf_controllers.jobs.views import view_job
 from captf_controllers.runner.protocol.verification import StopCause
 from captf_runtime.objects import (
@@ -339,6 +339,7 @@ class Fleet:
             env.peek(OWNER_KINDS[CLUSTER_REF.kind], CLUSTER_REF.name),
             env.peek(SECRET, f"{IDENTITY}-credentials", OPERATOR),
             *(job for job in env.stored(JOB) if ref_of(job) == ref),
+            *(plan for plan in env.stored(TERRAFORM_PLAN) if plan["spec"]["targetRef"]["name"] == ref.name),
             *(
                 secret
                 for secret in env.stored(SECRET)

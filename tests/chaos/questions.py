@@ -31,9 +31,13 @@ def answer_questions(fleet: Fleet) -> None:
             continue
         if name not in cloud.existing:
             _confirm_deletion(fleet, resource.machine, name)
-        elif cloud.lookups.misses[name][-1].is_renamed and cloud.new_names.pop(name, None):
+        elif _was_seen_renamed(fleet, name) and cloud.new_names.pop(name, None):
             cloud.waits_for_person.add(RENAMED_VM)
     _approve_first_apply(fleet)
+
+
+def _was_seen_renamed(fleet: Fleet, server: str) -> bool:
+    return any(miss.is_renamed for miss in fleet.env.cloud.lookups.misses.get(server, ()))
 
 
 def _confirm_deletion(fleet: Fleet, ref: ObjectRef, server: str) -> None:
@@ -51,7 +55,8 @@ def _confirm_deletion(fleet: Fleet, ref: ObjectRef, server: str) -> None:
 
 def _why_dead_vm_is_in_doubt(fleet: Fleet, ref: ObjectRef, server: str) -> str:
     cloud = fleet.env.cloud
-    first_miss = cloud.lookups.first_miss(server)
+    if (first_miss := cloud.lookups.first_miss(server)) is None:
+        return ""
     changed = conditions_of(fleet.env.peek(MACHINE, ref.name) or {}).get("NodeHealthy", {})
     changed_at = parse_time(changed["lastTransitionTime"]) if changed else first_miss
     if server in cloud.reused_ids:

@@ -27,6 +27,7 @@ from tests.chaos.fleet_events import (
 from tests.chaos.fleet_faults import end_faults, power_off, power_on, resize_pool, restore_management_cluster
 from tests.chaos.invariants import conditions_of
 from tests.chaos.profile import chaos_profile
+from tests.chaos.questions import REUSED_ID, answer_questions
 from tests.support.command_line import CommandLine
 from tests.support.environment import TEAM
 
@@ -192,7 +193,9 @@ def test_machine_in_use_that_lost_its_vm_after_a_failed_apply_can_be_deleted(
     assert "delete the Machine" in conditions_of(module_env.get(*ref))["ApplyJobSucceeded"]["message"]
 
     fleet.delete_machine(ref)
+    fleet.user = answer_questions
     fleet.wait_until_destroyed(ref, within=BACKOFF_SECONDS)
+    assert module_env.cloud.waits_for_person == {REUSED_ID}
 
 
 def test_machine_in_use_gets_a_new_disk_after_the_advised_state_rm(
@@ -206,7 +209,7 @@ def test_machine_in_use_gets_a_new_disk_after_the_advised_state_rm(
     fleet.run(1500)
     fleet.wait_for("no Job runs", lambda: not module_env.unfinished_jobs(ref), 60)
     captf = CommandLine(module_env, module_env.server.kubeconfig(tmp_path / "config"))
-    assert "remove it with captf state rm" in captf.run("why", *ref).text
+    assert "captf state rm" in captf.run("why", *ref).text
 
     cloud.requested_restores.add(ref)
     assert captf.run("state", "rm", *ref, "module.role.disk.main", "--yes", "--no-wait").code == 0

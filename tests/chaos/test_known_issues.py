@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -12,8 +13,8 @@ from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import (
     MACHINE_REF,
     POOL_REF,
-    TOLERATED_LIE,
     Cloud,
+    ObjectRef,
     Resource,
     Run,
     StoredState,
@@ -23,6 +24,7 @@ from tests.chaos.cloud import (
 from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.fleet_events import BACKOFF_SECONDS, check
 from tests.chaos.known_issues import KnownIssue
+from tests.chaos.lookups import OUTLIVED, TOLERATED_LIE, Lookups
 from tests.support.cluster_backup import RestoreOptions, Tool
 
 FOLDER = Path(__file__).parent
@@ -111,7 +113,7 @@ def test_harm_stays_while_another_vm_of_the_machine_is_not_in_the_backup() -> No
     values = Values("north", None, None, None, "identity", "a:1")
     server = Resource(MACHINE_REF, values, Run("apply", "apply", MACHINE_REF, StoredState(())), "server")
     cloud = Cloud(existing={"first": server, "second": server})
-    cloud.record_restore(known=(), lost=())
+    cloud.record_restore(known=(), lost=(), lookups=Lookups())
     cloud.track_again(["first"])
     assert cloud.excused == {(KnownIssue.NOT_IN_BACKUP, MACHINE_REF.name)}
 
@@ -146,19 +148,51 @@ def test_reused_id_is_excused_only_when_a_job_changes_it_without_protection(is_p
     assert (bool(cloud.excused), bool(cloud.misplaced)) == (not is_protected, is_protected)
 
 
+# The oracle for missing resources
+
+APPLIED = Values("north", None, None, None, "identity", "a:1")
+START = datetime(2026, 1, 1, tzinfo=UTC)
+LIE = TOLERATED_LIE.total_seconds()
+
+
+def cloud_with_hidden_vm(ref: ObjectRef) -> Cloud:
+    creation = Run("apply", "apply", ref.workload, StoredState(()))
+    vm = Resource(ref.workload, APPLIED, creation, "server", ref.name if ref.is_member else "")
+    return Cloud(existing={"vm": vm}, offline={"vm"}, tested_keys={APPLIED.key})
+
+
+def accept_key(cloud: Cloud, key: str, issue: KnownIssue) -> None:
+    cloud.tested_keys.add(key)
+    cloud.confused_places[frozenset({APPLIED.place, APPLIED._replace(key=key).place})] = issue
+
+
+def miss(cloud: Cloud, op: str, seconds: float, ready_until: float | None = None, **values: str) -> Run:
+    """Return a run that has missed the VM. Both times are in seconds after `START`."""
+    vm = cloud.existing["vm"]
+    run = Run(
+        op, op, vm.ref, StoredState(("vm",)), values=APPLIED._replace(**values), noted=frozenset({"vm"})
+    )
+    run.created_at, run.machines = START + timedelta(seconds=seconds), frozenset({vm.machine})
+    if ready_until is not None:
+        run.ready_until[vm.machine.name] = START + timedelta(seconds=ready_until)
+    cloud.lookups.ready_until |= run.ready_until
+    cloud.record_lookups(run, run.created_at, read=["vm"], found=[])
+    cloud.record_result(run)
+    return run
+
+
 @pytest.mark.parametrize(
     ("region", "key", "is_excused"), [("north", "a:2@south", True), ("south", "a:2", False)]
 )
 def test_key_of_another_region_does_not_excuse_a_changed_variable(
     region: str, key: str, is_excused: bool
 ) -> None:
-    applied = Values("north", None, None, None, "identity", "a:1")
-    run = Run("destroy", "destroy", MACHINE_REF, StoredState(("vm",)))
-    run.values = applied._replace(region=region, key=key)
-    cloud = Cloud(existing={"vm": Resource(MACHINE_REF, applied, run, "server")}, tested_keys={key})
-    cloud.confused_places[frozenset({applied.place, run.values.place})] = KnownIssue.KEY_OF_ANOTHER_REGION
-    cloud.begin_change(run, ready=())
-    assert (bool(cloud.excused), bool(cloud.misplaced)) == (is_excused, not is_excused)
+    cloud = cloud_with_hidden_vm(MACHINE_REF)
+    accept_key(cloud, "a:2@south", KnownIssue.KEY_OF_ANOTHER_REGION)
+    cloud.tested_keys.add(key)
+    miss(cloud, "destroy", 0, region=region, key=key)
+    cloud.begin_change(miss(cloud, "destroy", LIE, region=region, key=key))
+    assert (bool(cloud.excused), bool(cloud.forgotten)) == (is_excused, not is_excused)
 
 
 @pytest.mark.parametrize(
@@ -170,82 +204,61 @@ def test_key_of_another_region_does_not_excuse_a_changed_variable(
         (("b:wrong", "a:1"), None),
         (("a:1", "b:wrong"), None),
         (("a:1", "a:2@south"), None),
-        (("c:accepted", "c:accepted"), KnownIssue.UNTESTED_KEY),
+        (("c:approved", "c:approved"), KnownIssue.UNTESTED_KEY),
     ],
 )
 def test_misses_with_a_wrong_key_are_not_excused_as_a_fault_of_the_host(
     keys: tuple[str, str], expected: KnownIssue | None
 ) -> None:
-    applied = Values("north", None, None, None, "identity", "a:1")
-    run = Run("refresh", "refresh", POOL_REF, StoredState(("vm",)))
-    cloud = Cloud(
-        existing={"vm": Resource(POOL_REF, applied, run, "server", MEMBER.name)}, tested_keys={"c:accepted"}
-    )
-    accepted = applied._replace(key="c:accepted")
-    cloud.confused_places[frozenset({applied.place, accepted.place})] = KnownIssue.UNTESTED_KEY
+    cloud = cloud_with_hidden_vm(MEMBER)
+    accept_key(cloud, "c:approved", KnownIssue.UNTESTED_KEY)
     for index, key in enumerate(keys):
-        run.values = applied._replace(key=key)
-        now = datetime(2026, 1, 1, tzinfo=UTC) + index * TOLERATED_LIE
-        cloud.record_lookup(run, MEMBER, now, found=False, renamed=False, listed=index > 0, node_ready=False)
+        miss(cloud, "refresh", index * LIE, key=key)
     assert cloud.excuse_misses(MEMBER) == (expected is not None)
     assert cloud.excused == ({(expected, MEMBER.name)} if expected else set())
 
 
 @pytest.mark.parametrize(
-    ("ready", "is_excused"),
-    [((True, True), False), ((True, False), False), ((False, True), False), ((True, False, False), True)],
+    ("second_miss", "ready_until", "looks_deleted"),
+    [
+        (LIE - 1, None, False),
+        (LIE, None, True),
+        (LIE, 1, False),
+        (LIE + 1, 1, True),
+        (3600, OUTLIVED.total_seconds() - 1, True),
+        (3600, OUTLIVED.total_seconds(), False),
+    ],
 )
-def test_only_misses_while_the_node_is_down_excuse_a_replacement(
-    ready: tuple[bool, ...], is_excused: bool
+@pytest.mark.parametrize("ref", [MACHINE_REF, MEMBER], ids=["dropped", "replaced"])
+def test_vm_looks_deleted_only_after_both_waits_and_if_its_node_has_not_outlived_the_miss(
+    ref: ObjectRef, second_miss: float, ready_until: float | None, looks_deleted: bool
 ) -> None:
-    values = Values("north", None, None, None, "identity", "a:1")
-    run = Run("refresh", "refresh", POOL_REF, StoredState(("vm",)), values=values)
-    cloud = Cloud(existing={"vm": Resource(POOL_REF, values, run, "server", MEMBER.name)})
-    for index, node_ready in enumerate(ready):
-        now = datetime(2026, 1, 1, tzinfo=UTC) + index * TOLERATED_LIE
-        is_listed = not all(ready[:index])
-        cloud.record_lookup(
-            run, MEMBER, now, found=False, renamed=False, listed=is_listed, node_ready=node_ready
-        )
-    assert cloud.excuse_misses(MEMBER) == is_excused
-    assert bool(cloud.excused) == is_excused
+    cloud = cloud_with_hidden_vm(ref)
+    miss(cloud, "refresh", 0)
+    if ref.is_member:
+        miss(cloud, "refresh", second_miss, ready_until)
+        assert cloud.excuse_misses(ref) == bool(cloud.excused) == looks_deleted
+    else:
+        cloud.begin_change(miss(cloud, "destroy", second_miss, ready_until))
+        assert bool(cloud.forgotten) != looks_deleted
 
 
-@pytest.mark.parametrize(("second_miss", "is_excused"), [(179.9, False), (180, True)])
-def test_time_between_two_misses_is_measured_in_whole_seconds(second_miss: float, is_excused: bool) -> None:
-    values = Values("north", None, None, None, "identity", "a:1")
-    run = Run("refresh", "refresh", POOL_REF, StoredState(("vm",)), values=values)
-    cloud = Cloud(existing={"vm": Resource(POOL_REF, values, run, "server", MEMBER.name)})
-    for seconds in (0.6, second_miss):
-        now = datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=seconds)
-        cloud.record_lookup(run, MEMBER, now, found=False, renamed=False, listed=True, node_ready=False)
-    assert cloud.excuse_misses(MEMBER) == is_excused
+@pytest.mark.parametrize("absent", ["noted", "machines"])
+def test_job_may_drop_a_vm_only_with_a_note_and_a_machine(absent: str) -> None:
+    cloud = cloud_with_hidden_vm(MACHINE_REF)
+    miss(cloud, "refresh", 0)
+    cloud.begin_change(replace(miss(cloud, "destroy", LIE), **{absent: frozenset()}))
+    assert cloud.forgotten
 
 
 @pytest.mark.parametrize(
-    ("is_unrecorded", "key", "is_excused"), [(True, "a:1", True), (False, "a:1", False), (True, "c:1", False)]
+    ("key", "is_approved", "is_misplaced"),
+    [("a:2", False, False), ("b:1", False, True), ("b:1", True, False)],
 )
-def test_old_key_is_excused_only_after_an_unrecorded_move_to_another_account(
-    is_unrecorded: bool, key: str, is_excused: bool
+def test_creation_with_a_key_of_another_account_needs_an_approval(
+    key: str, is_approved: bool, is_misplaced: bool
 ) -> None:
-    old = Values("north", None, None, None, "identity", "a:1")
-    first = Run("first", "apply", MACHINE_REF, StoredState(()), values=old)
-    move = Run("move", "apply", MACHINE_REF, StoredState(()), approved=True, is_unrecorded=is_unrecorded)
-    moved = Resource(MACHINE_REF, old._replace(key="b:1"), move, "server")
-    cloud = Cloud(existing={"vm": moved}, runs={"first": first})
-    destroy = Run("destroy", "destroy", MACHINE_REF, StoredState(("vm",)), values=old._replace(key=key))
-    cloud.begin_change(destroy, ready=())
-    assert (bool(cloud.excused), bool(cloud.misplaced)) == (is_excused, not is_excused)
-
-
-@pytest.mark.parametrize(("is_noted", "was_missed"), [(True, True), (True, False), (False, True)])
-def test_job_may_drop_a_vm_only_after_an_earlier_miss_and_with_a_note(
-    is_noted: bool, was_missed: bool
-) -> None:
-    values = Values("north", None, None, None, "identity", "a:1")
-    run = Run("destroy", "destroy", MACHINE_REF, StoredState(("vm",)), values=values)
-    run.noted = frozenset({"vm"} if is_noted else ())
-    cloud = Cloud(existing={"vm": Resource(MACHINE_REF, values, run, "server")}, offline={"vm"})
-    cloud.missed_by["vm"] = {("", "destroy"), ("", "refresh")} if was_missed else {("", "destroy")}
-    cloud.begin_change(run, ready=())
-    assert bool(cloud.forgotten) != (is_noted and was_missed)
+    cloud = cloud_with_hidden_vm(MACHINE_REF)
+    run = Run("apply", "apply", POOL_REF, StoredState(()), values=APPLIED._replace(key=key))
+    cloud.begin_change(replace(run, plans_creation=True, approved=is_approved))
+    assert (bool(cloud.misplaced), bool(cloud.confused_places)) == (is_misplaced, is_approved)

@@ -24,6 +24,7 @@ from tests.support.ipam import Allocator
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM
 from captf_controllers.api.owner import Owner
+from captf_controllers.runner.protocol.verification import StopCause
 from captf_controllers.state.descriptions import Description
 from captf_controllers.state.not_found_notes import NoteReason, delete_expired_notes, read_note, write_notes
 from captf_runtime.objects import NAMESPACE, SECRET, Object, labels_of, name_of
@@ -62,7 +63,7 @@ def test_note_names_only_the_vm_that_two_jobs_have_missed(fleet: Fleet, tmp_path
 def test_note_is_deleted_if_the_job_has_not_dropped_the_vm(fleet: Fleet, outcome: str) -> None:
     env, ref = fleet.env, fleet.machines[0]
     migrate_offline(fleet, ref)
-    fleet.run(REFRESH_SECONDS)
+    fleet.run(REFRESH_SECONDS + SECOND_LOOK_SECONDS)
     fleet.delete_machine(ref)
     fleet.wait_for("the note is written", lambda: notes(fleet), 30)
     env.cloud.migrated.clear()
@@ -81,7 +82,7 @@ def test_note_names_a_resource_that_the_destroy_deletes_without_having_read_it(
     cloud.behind_lookups.add(address_of("disk"))
     fleet.delete_machine(ref)
     fleet.run(JOB_SECONDS + 5)
-    assert "the refresh failed first" in fleet.env.condition(*ref, "ApplyJobSucceeded")["message"]
+    assert fleet.last_stop(ref) == StopCause.UNREAD
     assert len(cloud.tracked(ref)) == 2
     if is_read_by_retry:
         cloud.behind_lookups.clear()
@@ -99,7 +100,7 @@ def test_moved_vm_that_only_a_failed_refresh_has_missed_is_not_left_running(flee
     power_off(fleet, ref)
     fleet.run(1300)
     assert len(cloud.tracked(ref)) == 2
-    assert "moved to another host" in fleet.env.condition(*ref, "ApplyJobSucceeded")["message"]
+    assert fleet.env.last_stop(ref) == StopCause.MISSING
 
 
 @pytest.mark.parametrize("event", ["nothing", "move", "restore"])
@@ -159,7 +160,7 @@ def test_stopped_vm_without_serials_is_not_left_running_for_its_new_name(
     actions.rename_server(module_env, ref)
     fleet.delete_machine(ref)
     fleet.run(900)
-    assert "rename it back" in module_env.condition(*ref, "ApplyJobSucceeded")["message"]
+    assert module_env.last_stop(ref) == StopCause.RENAMED
     assert (len(module_env.cloud.tracked(ref)), notes(fleet)) == (2, [])
 
 

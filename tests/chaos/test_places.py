@@ -23,6 +23,7 @@ from tests.support.environment import TEAM, Outcome
 
 from captf_controllers.api import ledger_keys, names
 from captf_controllers.api.kinds import TERRAFORM_PLAN
+from captf_controllers.runner.protocol.verification import StopCause
 from captf_runtime.objects import SECRET, Object, uid_of
 
 Event = Callable[[CheckedEnvironment, ObjectRef], None]
@@ -77,9 +78,12 @@ def test_destroy_with_key_of_another_account_waits(ready: CheckedEnvironment, re
     actions.replace_key(ready, CLUSTER_REF, OTHER_ACCOUNT)
     actions.delete(ready, MACHINE_REF)
     actions.confirm_destroy(ready, MACHINE_REF)  # This confirms only that the deletion is no side effect.
-    run_normally(ready, 3)
+    run_normally(ready, 6, seconds=661)
+    ready.settle(*MACHINE_REF)
+    actions.finish_job(ready, MACHINE_REF, "succeeded")
+    ready.settle(*MACHINE_REF)
     message = ready.condition(*MACHINE_REF, "ApplyJobSucceeded")["message"]
-    assert f"cannot find {ADDRESS} after a change of credentials" in message
+    assert ready.last_stop(MACHINE_REF) == StopCause.CREDENTIALS
     assert f"destroy-infrastructure={uid_of(ready.object_of(MACHINE_REF))}/allow-missing" in message
     if remedy == "confirm":
         actions.confirm_destroy(ready, MACHINE_REF, allow_missing=True)
@@ -103,13 +107,12 @@ def test_refresh_with_key_of_another_account_changes_nothing(
 
 @pytest.mark.parametrize("target", [CLUSTER_REF, POOL_REF], ids=lambda ref: ref.kind)
 def test_change_of_region_waits_for_approval(ready: CheckedEnvironment, target: ObjectRef) -> None:
+    state = ready.state_of(target)
     actions.change_region(ready, target, "south")
     run_normally(ready, 5, seconds=700)
     [plan] = pending_plans(ready)
     assert (plan["summary"]["missing"], plan["summary"]["changedSettings"]) == (1, "variables.region")
-    message = ready.condition(*target, "ApplyJobSucceeded")["message"]
-    assert "(changed: variables.region). If a Node is Ready, an approval may leave" in message
-    assert len(ready.jobs(target.name, op="apply")) == 3, "the creation, the first miss and its retry"
+    assert (len(ready.stored(TERRAFORM_PLAN)), ready.state_of(target)) == (1, state)
     actions.approve_plans(ready, target)
     run_normally(ready, 3)
     [resource] = ready.cloud.tracked(target)
@@ -146,13 +149,13 @@ def test_destroy_is_verified_after_the_stored_inputs_are_lost(env: CheckedEnviro
     actions.delete(env, CLUSTER_REF)
     actions.change_region(env, CLUSTER_REF, "south")
     run_normally(env, 2)
-    assert "no Job has tested" in env.condition(*CLUSTER_REF, "ApplyJobSucceeded")["message"]
+    assert env.last_stop(CLUSTER_REF) == StopCause.SETTINGS
     actions.change_region(env, CLUSTER_REF, "north")
     run_normally(env, 3)
     assert (env.has_finalizer(CLUSTER_REF), env.cloud.existing) == (False, {})
 
 
-def test_witness_with_only_global_resources_left_accepts_any_region(env: CheckedEnvironment) -> None:
+def test_object_with_only_global_resources_left_accepts_any_region(env: CheckedEnvironment) -> None:
     """This is a known issue in docs/limits.md."""
     starting_points.reset(env, starting_points.all_ready_with_parts)
     check_with_false_response(env, CLUSTER_REF)
@@ -177,11 +180,11 @@ def test_key_rotation_starts_no_job(ready: CheckedEnvironment) -> None:
     assert len(ready.cloud.runs) == known
 
 
-@pytest.mark.parametrize("witness", [CLUSTER_REF, POOL_REF], ids=lambda ref: ref.kind)
+@pytest.mark.parametrize("tester", [CLUSTER_REF, POOL_REF], ids=lambda ref: ref.kind)
 def test_terminated_machine_is_reported_and_deleted_after_key_rotations(
-    ready: CheckedEnvironment, witness: ObjectRef
+    ready: CheckedEnvironment, tester: ObjectRef
 ) -> None:
-    actions.pause_object(ready, POOL_REF if witness == CLUSTER_REF else CLUSTER_REF, True)
+    actions.pause_object(ready, POOL_REF if tester == CLUSTER_REF else CLUSTER_REF, True)
     actions.replace_key(ready, CLUSTER_REF, HOME_ACCOUNT)
     actions.delete_by_hand(ready, MACHINE_REF)
     request_refresh(ready, MACHINE_REF)
@@ -240,7 +243,7 @@ def test_change_after_an_instance_was_deleted_needs_no_approval(
     actions.change_size(ready, POOL_REF, 2)
     run_normally(ready, 2, seconds=1)
     ready.runner.finish(ready.running_job(POOL_REF.name, op="refresh"), outcome, "recorded")
-    run_normally(ready, 4, seconds=181)
+    run_normally(ready, 7, seconds=181)
     assert (len(ready.cloud.tracked(POOL_REF)), pending_plans(ready)) == (1, [])
 
 

@@ -14,6 +14,7 @@ from tests.support.environment import TEAM, Outcome
 
 from captf_controllers.api import ledger_keys, names, storage_keys
 from captf_controllers.api.kinds import MACHINE
+from captf_controllers.runner.protocol.verification import StopCause
 from captf_runtime.objects import JOB, NAMESPACE, POD, SECRET, Object, annotations_of, name_of
 from captf_runtime.testing import faults
 
@@ -297,7 +298,7 @@ def test_stale_owner_does_not_end_the_pause_of_an_incomplete_move(
 
 
 @pytest.mark.parametrize("is_deleted", [True, False])
-def test_unread_first_apply_with_a_wrong_key_keeps_its_resources_tracked(
+def test_unread_first_apply_with_a_wrong_key_creates_nothing(
     env: CheckedEnvironment, is_deleted: bool
 ) -> None:
     ref = MACHINE_REF
@@ -305,8 +306,7 @@ def test_unread_first_apply_with_a_wrong_key_keeps_its_resources_tracked(
     actions.replace_key(env, ref, actions.OTHER_ACCOUNT)
     env.settle(*ref)
     actions.finish_job(env, ref, "succeeded")
-    created = env.state_of(ref).ids
-    assert created
+    assert not env.cloud.tracked(ref)
     env.delete_finished_jobs(ref)
     actions.recreate_identity(env, ref)
     if is_deleted:
@@ -315,7 +315,8 @@ def test_unread_first_apply_with_a_wrong_key_keeps_its_resources_tracked(
         env.advance(61)
         env.settle(*ref)
         actions.finish_job(env, ref, "succeeded")
-    assert env.state_of(ref).ids == created
+    accounts = [env.cloud.existing[name].values.account for name in env.cloud.tracked(ref)]
+    assert accounts == ([] if is_deleted else [actions.HOME_ACCOUNT])
 
 
 def test_job_is_reported_once_while_its_secrets_cannot_be_written_or_deleted(env: CheckedEnvironment) -> None:
@@ -502,7 +503,6 @@ def test_changed_exports_end_the_backoff_of_a_pool(env: CheckedEnvironment) -> N
 def test_renamed_vm_that_a_wrong_key_has_missed_is_never_left_running(
     env: CheckedEnvironment, has_cluster: bool
 ) -> None:
-    """Without its Cluster, a Machine's conditions are not updated and show nothing, so the destroy waits."""
     starting_points.reset(env, starting_points.all_ready_with_parts)
     if not has_cluster:
         actions.delete_owner(env, CLUSTER_REF)
@@ -526,9 +526,8 @@ def test_renamed_vm_that_a_wrong_key_has_missed_is_never_left_running(
         env.settle(*MACHINE_REF)
         actions.finish_job(env, MACHINE_REF, "succeeded")
     assert not env.cloud.left_running
-    assert bool(env.cloud.tracked(MACHINE_REF)) != has_cluster
-    if not has_cluster:
-        assert "under its stored name" in env.condition(*MACHINE_REF, "ApplyJobSucceeded")["message"]
+    assert env.cloud.tracked(MACHINE_REF)
+    assert env.last_stop(MACHINE_REF) == StopCause.RENAMED
 
 
 def test_plan_job_previews_a_change_of_the_identity(env: CheckedEnvironment) -> None:

@@ -22,10 +22,10 @@ from tests.chaos.host_events import (
     restore_under_another_name,
     servers,
 )
+from tests.chaos.questions import REUSED_ID, answer_questions
 from tests.support.command_line import CommandLine
 
-from captf_controllers.api import ledger_keys
-from captf_runtime.objects import annotations_of
+from captf_controllers.runner.protocol.verification import StopCause
 
 M1 = ObjectRef("TerraformMachine", "m1")
 #: Enough time for two checks and a replacement.
@@ -81,29 +81,27 @@ situations = pytest.mark.parametrize("situation", [node_was_back, restored, rest
 
 
 def wait_until_a_check_stops(fleet: Fleet) -> None:
-    def has_stopped() -> bool:
-        return "stored name" in fleet.env.condition(*M1, "DriftJobSucceeded").get("message", "")
-
-    fleet.wait_for("a check stops", has_stopped, BACKOFF_SECONDS)
+    check(fleet, M1)
+    fleet.wait_for("a check stops", lambda: fleet.last_stop(M1) == StopCause.RENAMED, BACKOFF_SECONDS)
 
 
 @situations
-@pytest.mark.parametrize("end", ["Node is Ready", "name is back"])
-def test_stopped_vm_with_another_name_is_kept(fleet: Fleet, situation: Situation, end: str) -> None:
+@pytest.mark.parametrize("is_started", [False, True])
+def test_stopped_vm_with_another_name_is_kept_until_it_has_its_name_again(
+    fleet: Fleet, situation: Situation, is_started: bool
+) -> None:
     env = fleet.env
     situation(fleet)
-    state = env.state_of(M1).document
+    resources = env.state_of(M1).document["resources"]
     env.restart_manager()
     fleet.run(REPLACEMENT_SECONDS)
-    assert (fleet.replaced, env.state_of(M1).document) == ({}, state)
+    if is_started:
+        power_on(fleet, M1)
+    wait_until_a_check_stops(fleet)
+    assert (fleet.replaced, env.state_of(M1).document["resources"]) == ({}, resources)
 
-    (env.cloud.stopped if end == "Node is Ready" else env.cloud.new_names).clear()
-    fleet.wait_for(
-        "a check finds the VM",
-        lambda: ledger_keys.MISSING_RESOURCES not in annotations_of(env.get(*M1)),
-        NODE_SECONDS + REFRESH_SECONDS if end == "Node is Ready" else BACKOFF_SECONDS,
-    )
-    assert fleet.replaced == {}
+    env.cloud.new_names.clear()
+    fleet.wait_for("a check finds the VM", lambda: not fleet.last_stop(M1), BACKOFF_SECONDS)
     fleet.delete_machine(M1)
     fleet.wait_until_destroyed(M1, within=JOB_SECONDS + 5)
 
@@ -121,15 +119,15 @@ def test_missed_and_renamed_vm_is_destroyed_only_if_a_check_has_stored_its_retur
     fleet.wait_for("another check starts", lambda: env.unfinished_jobs(M1), REFRESH_SECONDS)
     (job,) = env.unfinished_jobs(M1)
     env.runner.start(job)
-    assert not env.run_of(job).observation.missing
+    assert not env.run_of(job).observation.not_found
     env.runner.finish(job, "succeeded" if check_succeeds else "failed")
 
     (server,) = servers(fleet, M1)
     rename(fleet, M1)
     fleet.delete_machine(M1)
-    if check_succeeds:  # Without serials, only the Node can show whose VM this is.
+    if check_succeeds:  # Without serials, nothing shows whose VM this is.
         fleet.run(BACKOFF_SECONDS)
-        assert "stored name" in env.condition(*M1, "ApplyJobSucceeded")["message"]
+        assert env.last_stop(M1) == StopCause.RENAMED
         env.cloud.new_names.clear()
     fleet.wait_until_destroyed(M1)
     assert env.cloud.left_running == (set() if check_succeeds else {server})
@@ -154,7 +152,7 @@ def test_commands_of_why_spare_the_vm_that_got_the_id(
     assert '"m1" is now "another-customer"' in text
     (command,) = re.findall(r"^ *captf (state rm .*)$", text, re.MULTILINE)
     if decision == "allow-missing":
-        assert re.search(r"with another name running, .* including any disks.*\n.*/allow-missing ", text)
+        assert "/allow-missing " in text
         actions.confirm_destroy(fleet.env, M1, allow_missing=True)
     else:
         cloud.requested_restores.add(M1)
@@ -171,12 +169,12 @@ def test_destroy_without_a_refresh_stops_for_another_name(fleet: Fleet, situatio
     cloud.failing_lookups.add(M1)
     fleet.delete_machine(M1)
     fleet.run(3 * JOB_SECONDS + 60)
-    assert "stored name" in fleet.env.condition(*M1, "ApplyJobSucceeded")["message"]
+    assert fleet.env.last_stop(M1) == StopCause.RENAMED
     assert cloud.tracked(M1, "disk")
 
 
 @pytest.mark.parametrize("earlier", [None, *situations.args[1]])
-def test_missed_vm_whose_node_never_returns_is_replaced_although_its_id_is_reused(
+def test_reused_id_needs_a_person_only_if_the_node_was_alive_after_the_miss(
     fleet: Fleet, earlier: Situation | None
 ) -> None:
     cloud = fleet.env.cloud
@@ -185,15 +183,17 @@ def test_missed_vm_whose_node_never_returns_is_replaced_although_its_id_is_reuse
         wait_until_a_check_stops(fleet)
     deleted = servers(fleet, M1)
     actions.delete_by_hand(fleet.env, M1, "server")
-    cloud.misses.pop(M1, None)
-    fleet.wait_for("a check misses the VM", lambda: M1 in cloud.misses, BACKOFF_SECONDS)
+    fleet.wait_for("a check misses the VM", lambda: cloud.lookups.is_confirmed(*deleted), BACKOFF_SECONDS)
+    check(fleet, M1)
     cloud.reused_ids.update(deleted)
     cloud.health_checks[M1] = "default"
+    fleet.user = answer_questions
     fleet.wait_until_destroyed(M1, within=REPLACEMENT_SECONDS)
+    assert cloud.waits_for_person == ({REUSED_ID} if earlier in (node_was_back, restored) else set())
     assert M1 in fleet.replaced
 
 
-def test_return_of_a_members_node_ends_although_another_node_returns_during_the_check(
+def test_reused_id_of_a_member_whose_node_had_returned_is_spared(
     module_env: CheckedEnvironment,
 ) -> None:
     fleet = Fleet(module_env, PLAIN_VMS, size=0, members=2)
@@ -214,7 +214,9 @@ def test_return_of_a_members_node_ends_although_another_node_returns_during_the_
     actions.update_node(module_env, other)
     fleet.run(JOB_SECONDS + 5)
     cloud.reused_ids.update(deleted)
+    fleet.user = answer_questions
     fleet.wait_until_pool_is_complete(within=2 * BACKOFF_SECONDS)
+    assert cloud.waits_for_person == {REUSED_ID}
 
 
 @pytest.mark.parametrize("parts", [(), ("record",)], ids=["only a VM", "a resource of another provider"])
@@ -227,12 +229,12 @@ def test_miss_in_another_account_does_not_make_a_renamed_vm_someone_elses(
     actions.replace_key(env, ref, actions.OTHER_ACCOUNT)
     power_off(fleet, ref)
     check(fleet, ref)
-    assert "after a change of credentials" in env.condition(*ref, "DriftJobSucceeded")["message"]
+    assert env.last_stop(ref) == StopCause.CREDENTIALS
     rename(fleet, ref)
     actions.replace_key(env, ref, actions.HOME_ACCOUNT)
     fleet.delete_machine(ref)
     fleet.run(2 * BACKOFF_SECONDS)
     assert servers(fleet, ref) == own
-    assert "under its stored name" in env.condition(*ref, "ApplyJobSucceeded")["message"]
+    assert env.last_stop(ref) == StopCause.RENAMED
     env.cloud.new_names.clear()
     fleet.wait_until_destroyed(ref, within=2 * BACKOFF_SECONDS)

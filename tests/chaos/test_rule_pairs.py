@@ -26,6 +26,7 @@ from tests.support.ipam import Allocator
 
 from captf_controllers.api.kinds import CLUSTER, IP_ADDRESS_CLAIM, MACHINE
 from captf_controllers.api.owner import Owner
+from captf_controllers.runner.protocol.verification import StopCause
 from captf_controllers.state.descriptions import Description
 from captf_controllers.state.not_found_notes import write_notes
 from captf_runtime.objects import NAMESPACE, SECRET
@@ -143,7 +144,7 @@ def test_note_and_address_outlive_their_cluster_and_a_restore(module_env: Checke
 
 
 @pytest.mark.parametrize(("can_refresh", "event"), [(True, "rotation"), (False, "nothing")])
-def test_destroy_of_a_retained_state_notes_a_missed_vm(
+def test_destroy_of_a_retained_state_asks_for_a_missed_vm_and_notes_it(
     module_env: CheckedEnvironment, tmp_path: Path, can_refresh: bool, event: str
 ) -> None:
     env = module_env
@@ -157,7 +158,10 @@ def test_destroy_of_a_retained_state_notes_a_missed_vm(
         actions.retire_image(env, ref)
     disturb(fleet, ref, event)
     destroy_retained(fleet, ref, tmp_path)
-    fleet.wait_until_destroyed(ref, within=1800)
+    fleet.run(900)
+    assert len(env.cloud.tracked(ref)) == 2, "without a Machine, nothing shows whether the VM runs"
+    actions.confirm_destroy(env, ref, allow_missing=True)
+    fleet.wait_until_destroyed(ref)
     assert (noted_ids(env.stored(SECRET)), len(env.stored(IP_ADDRESS_CLAIM))) == ({server}, 1)
 
 
@@ -182,8 +186,8 @@ def test_destroy_of_a_retained_state_waits_for_a_moved_vm(
         actions.create(env, ref, adopt=True)
         fleet.run(120)
         fleet.delete_machine(ref)
-    fleet.run(300)
-    assert "moved to another host" in env.condition(*ref, "ApplyJobSucceeded")["message"]
+    fleet.run(900)
+    assert env.last_stop(ref) == StopCause.MISSING
     if end == "moves back":
         env.cloud.migrated.clear()
     else:
@@ -224,7 +228,7 @@ def test_destroy_of_a_cluster_that_finds_nothing_waits_although_it_cannot_refres
     actions.delete(env, CLUSTER_REF)
     fleet.run(600)
     assert env.object_of(CLUSTER_REF)
-    assert "any other resource of the cluster" in env.condition(*CLUSTER_REF, "ApplyJobSucceeded")["message"]
+    assert env.last_stop(CLUSTER_REF) == StopCause.MISSING
     actions.confirm_destroy(env, CLUSTER_REF, allow_missing=True)
     fleet.wait_for("the deletion ends", lambda: not env.object_of(CLUSTER_REF), 700)
 

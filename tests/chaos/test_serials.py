@@ -10,20 +10,20 @@ import pytest
 from tests.chaos import actions
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
-from tests.chaos.fleet import CONFIRM_SECONDS, NODE_SECONDS, WITH_MACS, Fleet
+from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, WITH_MACS, Fleet
 from tests.chaos.fleet_events import BACKOFF_SECONDS, check, delete_cluster, play, reuse_id_at_once, scale_up
-from tests.chaos.fleet_faults import FAULTS, end_faults, move_while_off, power_off, power_on, resize_pool
+from tests.chaos.fleet_faults import FAULTS, end_faults, move_while_off, power_off, resize_pool
 from tests.chaos.host_events import REFRESH_SECONDS, joined_machine, rename, servers
 from tests.chaos.profile import chaos_profile
 from tests.chaos.simulated_module import STRANGER
 from tests.support.command_line import CommandLine
 
+from captf_controllers.runner.protocol.verification import StopCause
+
 #: Enough time for two checks and a replacement.
 REPLACEMENT_SECONDS = NODE_SECONDS + REFRESH_SECONDS + CONFIRM_SECONDS + 60
-#: The time in which the retries of a stopped Job accept the new name of a VM whose Node is Ready.
-ACCEPT_SECONDS = 900
-#: A pool's destroy can then stop twice more: for a first miss, and to keep the missing resources while a Node is Ready.
-POOL_DELETION_SECONDS = ACCEPT_SECONDS + 2 * BACKOFF_SECONDS
+#: Longer than any wait of the table.
+WAIT_SECONDS = 900
 
 
 def rename_with_new_interface(fleet: Fleet, ref: ObjectRef) -> None:
@@ -43,6 +43,17 @@ def wait_until_name_is_stored(fleet: Fleet, ref: ObjectRef, within: float) -> No
     (server,) = servers(fleet, ref)
     name = fleet.env.cloud.new_names[server]
     fleet.wait_for("the state has the new name", lambda: stored_names(fleet, ref)[server] == name, within)
+
+
+def assert_waits_for_its_name(fleet: Fleet, ref: ObjectRef) -> None:
+    """Check that a renamed VM is kept, and that the checks succeed once a user has restored its name."""
+    cloud = fleet.env.cloud
+    fleet.run(WAIT_SECONDS)
+    assert fleet.last_stop(ref) == StopCause.RENAMED
+    assert {*stored_names(fleet, ref).values()}.isdisjoint(cloud.new_names.values())
+    cloud.new_names.clear()
+    fleet.wait_for("a check finds the VM", lambda: not fleet.last_stop(ref), BACKOFF_SECONDS)
+    assert ref in (*fleet.machines, *fleet.members)
 
 
 def check_message(fleet: Fleet, ref: ObjectRef) -> str:
@@ -82,7 +93,7 @@ def test_vm_that_got_the_id_before_a_miss_is_spared(
     fleet.node_seconds = node_seconds
     reuse_id_at_once(fleet, ref)  # An invariant protects the other VM.
     check(fleet, ref)
-    fleet.run(ACCEPT_SECONDS)
+    fleet.run(WAIT_SECONDS)
     assert f'"{ref.name}" is now "{STRANGER}"' in check_message(fleet, ref)
     assert STRANGER not in stored_names(fleet, ref).values()
 
@@ -99,7 +110,7 @@ def test_vm_that_got_the_id_before_a_miss_is_spared(
 
 
 @pytest.mark.parametrize("situation", ["usual", "short-lived keys", "Jobs are deleted", "other Node is down"])
-def test_running_vm_with_a_new_name_and_mac_needs_no_person(
+def test_running_vm_with_a_new_name_and_mac_waits_for_its_name(
     fleet: Fleet, ref: ObjectRef, situation: str
 ) -> None:
     if situation == "short-lived keys":
@@ -109,13 +120,11 @@ def test_running_vm_with_a_new_name_and_mac_needs_no_person(
             power_off(fleet, other)
     rename_with_new_interface(fleet, ref)
     check(fleet, ref)
-    assert "accepts the new name if the Node stays Ready" in check_message(fleet, ref)
     if situation == "Jobs are deleted":
         fleet.run(300)
         actions.delete_finished_jobs(fleet.env, ref.workload)
-        fleet.run(ACCEPT_SECONDS)
         check(fleet, ref)  # Without the Jobs, a machine has no retry before its next periodic check.
-    wait_until_name_is_stored(fleet, ref, ACCEPT_SECONDS)
+    assert_waits_for_its_name(fleet, ref)
 
 
 def test_stop_before_a_successful_check_accepts_no_later_name(fleet: Fleet, ref: ObjectRef) -> None:
@@ -125,7 +134,7 @@ def test_stop_before_a_successful_check_accepts_no_later_name(fleet: Fleet, ref:
     env.cloud.migrated.clear()
     actions.delete_finished_jobs(env, ref.workload)
     actions.request_run(env, ref.workload, "drift", "1")
-    fleet.run(ACCEPT_SECONDS)
+    fleet.run(WAIT_SECONDS)
     reuse_id_at_once(fleet, ref)
     check(fleet, ref)
     assert STRANGER not in stored_names(fleet, ref).values()
@@ -135,11 +144,7 @@ def test_new_name_and_mac_cost_no_vm_whose_node_then_fails(fleet: Fleet, ref: Ob
     rename_with_new_interface(fleet, ref)
     check(fleet, ref)
     power_off(fleet, ref)
-    fleet.run(ACCEPT_SECONDS)
-    assert ref in (*fleet.machines, *fleet.members)
-    assert "under its stored name" in check_message(fleet, ref)
-    power_on(fleet, ref)
-    wait_until_name_is_stored(fleet, ref, NODE_SECONDS + BACKOFF_SECONDS)
+    assert_waits_for_its_name(fleet, ref)
 
 
 def test_return_of_the_node_does_not_accept_a_vm_that_got_the_id_afterwards(
@@ -153,7 +158,7 @@ def test_return_of_the_node_does_not_accept_a_vm_that_got_the_id_afterwards(
 
 
 @pytest.mark.parametrize("node_fails_again", [False, True])
-def test_missed_vm_that_returns_with_a_new_name_and_mac_is_accepted(
+def test_missed_vm_that_returns_with_a_new_name_and_mac_is_kept(
     fleet: Fleet, ref: ObjectRef, node_fails_again: bool
 ) -> None:
     cloud = fleet.env.cloud
@@ -163,16 +168,13 @@ def test_missed_vm_that_returns_with_a_new_name_and_mac_is_accepted(
     if node_fails_again:
         fleet.run(300)
         power_off(fleet, ref)
-        fleet.run(ACCEPT_SECONDS)
-        power_on(fleet, ref)
-    wait_until_name_is_stored(fleet, ref, ACCEPT_SECONDS + BACKOFF_SECONDS)
-    assert ref in (*fleet.machines, *fleet.members)
+    assert_waits_for_its_name(fleet, ref)
 
 
 def test_vm_that_only_a_key_of_another_region_has_missed_keeps_its_disk_after_a_rename(
     module_env: CheckedEnvironment,
 ) -> None:
-    """The Job finds the role in every region, so only `confirmed` in its result shows the doubt."""
+    """The Job finds the role in every region, so it lists the VM, but does not confirm the entry."""
     env = module_env
     fleet = Fleet(env, WITH_MACS, size=1)
     ref = joined_machine(fleet, WITH_MACS.machine._replace(parts=("role",)))
@@ -180,51 +182,54 @@ def test_vm_that_only_a_key_of_another_region_has_missed_keeps_its_disk_after_a_
     fleet.run(REFRESH_SECONDS)
     actions.replace_key(env, CLUSTER_REF, actions.HOME_ACCOUNT, region="south")
     check(fleet, ref)
-    assert "another cloud account or region" in check_message(fleet, ref)
+    assert fleet.last_stop(ref) == StopCause.CREDENTIALS
 
     rename_with_new_interface(fleet, ref)
     fleet.rotate_key()
     fleet.delete_machine(ref)
-    fleet.run(ACCEPT_SECONDS)
+    fleet.run(WAIT_SECONDS)
     assert len(env.cloud.tracked(ref)) == 2
-    assert "under its stored name" in env.condition(*ref, "ApplyJobSucceeded")["message"]
+    assert fleet.last_stop(ref) == StopCause.RENAMED
 
     env.cloud.new_names.clear()
     fleet.wait_until_destroyed(ref)
 
 
-def test_miss_with_an_accepted_key_ends_the_doubt_although_the_check_stops(
+def test_miss_with_a_tested_key_ends_the_doubt_although_the_check_stops(
     module_env: CheckedEnvironment,
 ) -> None:
     env = module_env
     fleet = Fleet(env, WITH_MACS, size=2)
     fleet.node_seconds = 300
     ref = fleet.machines[0]
-    (server,) = servers(fleet, ref)
     fleet.rotate_key()
     actions.delete_by_hand(env, ref, "server")
     check(fleet, ref)
-    assert "after a change of credentials" in check_message(fleet, ref)
+    assert fleet.last_stop(ref) == StopCause.CREDENTIALS
     fleet.wait_for(
-        "a check with the accepted key stops", lambda: "is Ready" in check_message(fleet, ref), 240
+        "a check with the tested key stops", lambda: fleet.last_stop(ref) == StopCause.MISSING, 240
     )
 
-    env.cloud.reused_ids.add(server)  # An invariant protects the other VM.
+    env.cloud.api_down = True  # No later check confirms the miss.
     fleet.run(BACKOFF_SECONDS)
     fleet.delete_machine(ref)
-    fleet.wait_until_destroyed(ref)
+    env.cloud.api_down = False
+    fleet.wait_until_destroyed(ref, within=2 * JOB_SECONDS + 5)
 
 
-def test_deletion_of_a_pool_ends_after_a_new_name_and_a_first_miss(module_env: CheckedEnvironment) -> None:
+def test_pool_with_a_renamed_and_a_deleted_vm_waits_for_the_name(
+    module_env: CheckedEnvironment,
+) -> None:
     env = module_env
     fleet = Fleet(env, WITH_MACS, size=0, members=2)
     renamed, deleted = fleet.members
     rename_with_new_interface(fleet, renamed)
     actions.delete_by_hand(env, deleted, "server")
     actions.delete(env, POOL_REF)
-    fleet.wait_until_destroyed(POOL_REF, within=POOL_DELETION_SECONDS)
-    stopped = [run for run in env.cloud.runs.values() if run.op == "destroy" and not run.succeeded]
-    assert len(stopped) == 5  # Three for the name, and one for each of the two later stops.
+    fleet.run(WAIT_SECONDS)
+    assert (fleet.last_stop(POOL_REF), len(env.cloud.tracked(renamed))) == (StopCause.RENAMED, 2)
+    env.cloud.new_names.clear()
+    fleet.wait_until_destroyed(POOL_REF, within=BACKOFF_SECONDS)
 
 
 # Random sequences
@@ -254,4 +259,4 @@ def test_random_faults_cost_no_pool_member_with_a_mac(module_env: CheckedEnviron
     assert_no_other_vm_is_adopted(fleet)
     fleet.wait_until_pool_is_complete(within=3 * BACKOFF_SECONDS)
     actions.delete(module_env, POOL_REF)
-    delete_cluster(fleet, within=POOL_DELETION_SECONDS)
+    delete_cluster(fleet, within=3 * BACKOFF_SECONDS)

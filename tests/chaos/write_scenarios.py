@@ -259,11 +259,15 @@ def _describe_secret(case: Case, secret: Object) -> Object:
         for key, value in annotations_of(secret).items()
         if key.startswith("captf.io/") and key not in _VOLATILE_ANNOTATIONS
     }
-    if witnessed := kept.get(ledger_keys.VERIFIED_VALUES):
+    if verified := kept.get(ledger_keys.VERIFIED_VALUES):
         # The salt is random, and so are the fingerprints of the settings.
-        record = json.loads(witnessed)
+        record = json.loads(verified)
         record.pop("applyJob", None)  # An apply that replaces an incomplete Job has another name.
         kept[ledger_keys.VERIFIED_VALUES] = record | {"salt": "", "settings": sorted(record["settings"])}
+    if tested := kept.get(ledger_keys.ACCEPTED_ACCESS):  # Each Job has another salt.
+        kept[ledger_keys.ACCEPTED_ACCESS] = {
+            source: sorted(one) for source, one in json.loads(tested).items()
+        }
     owners = sorted((reference.kind, reference.name) for reference in owner_references(secret))
     return {"labels": labels_of(secret), "annotations": kept, "owners": owners, "data": _content(secret)}
 

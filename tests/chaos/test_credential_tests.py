@@ -1,4 +1,4 @@
-"""An object whose credentials are unknown tests a new key, unless it may have been created with that key."""
+"""An apply with an untested key creates nothing, and any object with resources can test a key."""
 
 from __future__ import annotations
 
@@ -9,11 +9,12 @@ from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef, Run
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.fleet_events import accounts, apply_with_key, use_wrong_key
 from tests.chaos.fleet_faults import is_applying, power_off
-from tests.chaos.invariants import SHORTEST_BACKOFF, has_witness
+from tests.chaos.invariants import SHORTEST_BACKOFF, has_passed_test
 from tests.chaos.simulated_runner import Outcome
 from tests.support.environment import TEAM
 
 from captf_controllers.api import ledger_keys, names
+from captf_controllers.runner.protocol.verification import StopCause
 from captf_runtime.objects import POD, SECRET
 from captf_runtime.testing import faults
 
@@ -27,25 +28,17 @@ def run_jobs(env: CheckedEnvironment, ref: ObjectRef) -> None:
         env.checked_reconcile(ref)
 
 
-def assert_destroy_stops(env: CheckedEnvironment, ref: ObjectRef) -> None:
-    created = env.state_of(ref).ids
-    actions.delete(env, ref)
-    run_jobs(env, ref)
-    assert created
-    assert env.state_of(ref).ids == created
-
-
-def test_applies_of_the_same_second_start_separate_groups(env: CheckedEnvironment) -> None:
+def test_keys_that_change_before_the_pods_of_two_applies_start_are_untested(env: CheckedEnvironment) -> None:
     starting_points.reset(env, starting_points.machine_and_pool_applying)
     apply_with_key(env, MACHINE_REF, actions.HOME_ACCOUNT)
     apply_with_key(env, POOL_REF, actions.OTHER_ACCOUNT)
-    env.settle(*POOL_REF)
-    assert_destroy_stops(env, MACHINE_REF)
+    for ref in (MACHINE_REF, POOL_REF):
+        assert (env.last_stop(ref), env.cloud.tracked(ref)) == (StopCause.CREDENTIALS, [])
 
 
 @pytest.mark.parametrize("deleted", ["pod", "Job"])
 @pytest.mark.parametrize("outcome", ["succeeded", "failed"])
-def test_object_from_an_unread_apply_is_no_witness_for_a_new_key(
+def test_wrong_key_stays_untested_if_the_result_of_its_apply_is_lost(
     env: CheckedEnvironment, deleted: str, outcome: Outcome
 ) -> None:
     starting_points.reset(env, starting_points.machine_and_pool_applying)
@@ -57,9 +50,11 @@ def test_object_from_an_unread_apply_is_no_witness_for_a_new_key(
     actions.request_run(env, CLUSTER_REF, "refresh", "1")
     run_jobs(env, CLUSTER_REF)
     assert env.status_and_reason(*CLUSTER_REF, "DriftJobSucceeded") == "False/DriftJobFailed"
+    assert not env.cloud.tracked(POOL_REF)
 
     actions.recreate_identity(env, POOL_REF)
-    assert_destroy_stops(env, POOL_REF)
+    run_jobs(env, POOL_REF)
+    assert env.cloud.tracked(POOL_REF)
 
 
 def add_pool(fleet: Fleet) -> None:
@@ -79,14 +74,16 @@ def update_unread(fleet: Fleet, ref: ObjectRef) -> None:
     fleet.short_ttl.discard(ref)
 
 
-def remove_witnessed_values(fleet: Fleet, ref: ObjectRef) -> None:
+def remove_verified_values(fleet: Fleet, ref: ObjectRef) -> None:
     """Leave the records that v0.3.0 wrote."""
     patch = {"metadata": {"annotations": {ledger_keys.VERIFIED_VALUES: None}}}
     fleet.env.client.patch(SECRET, names.durable_inputs_secret(*ref), patch, TEAM)
 
 
-@pytest.mark.parametrize("lose_credentials", [update_unread, remove_witnessed_values])
-def test_older_pool_still_rejects_a_wrong_key(module_env: CheckedEnvironment, lose_credentials) -> None:
+@pytest.mark.parametrize("lose_credentials", [update_unread, remove_verified_values])
+def test_older_pool_still_keeps_a_wrong_key_untested(
+    module_env: CheckedEnvironment, lose_credentials
+) -> None:
     fleet = Fleet(module_env, PLAIN_VMS, size=0)
     add_pool(fleet)
     fleet.rotate_key()
@@ -113,10 +110,10 @@ def test_dead_machine_is_replaced_after_a_rotation_and_an_unread_update(
     fleet.wait_until_destroyed(machine, within=1800)
 
 
-def test_machine_of_an_old_release_is_a_witness_without_a_ready_node(module_env: CheckedEnvironment) -> None:
+def test_machine_of_an_old_release_tests_a_key_without_a_ready_node(module_env: CheckedEnvironment) -> None:
     fleet = Fleet(module_env, PLAIN_VMS, size=2)
     alive, dead = fleet.machines
-    remove_witnessed_values(fleet, alive)
+    remove_verified_values(fleet, alive)
     fleet.rotate_key()
     fleet.env.cloud.connection_down = True
     actions.delete_by_hand(fleet.env, dead)
@@ -126,7 +123,7 @@ def test_machine_of_an_old_release_is_a_witness_without_a_ready_node(module_env:
 
 
 @pytest.mark.parametrize("is_read", [True, False])
-def test_rejected_record_of_a_first_apply_is_stored_later(env: CheckedEnvironment, is_read: bool) -> None:
+def test_wrong_key_stays_untested_if_its_record_is_rejected(env: CheckedEnvironment, is_read: bool) -> None:
     starting_points.reset(env, starting_points.cluster_ready)
     env.add(*MACHINE_REF)
     env.settle(*MACHINE_REF)
@@ -141,6 +138,7 @@ def test_rejected_record_of_a_first_apply_is_stored_later(env: CheckedEnvironmen
     for ref in (CLUSTER_REF, MACHINE_REF, CLUSTER_REF):
         run_jobs(env, ref)
     assert env.status_and_reason(*CLUSTER_REF, "DriftJobSucceeded") == "False/DriftJobFailed"
+    assert not env.cloud.tracked(MACHINE_REF)
 
 
 def add_pool_with_a_slow_member(fleet: Fleet) -> None:
@@ -151,10 +149,9 @@ def add_pool_with_a_slow_member(fleet: Fleet) -> None:
     machine_pool.scale(fleet.env, 1)
 
 
-def test_pool_in_a_wrong_account_is_not_asked_together_with_older_witnesses(
+def test_unread_first_apply_of_a_pool_with_a_wrong_key_costs_no_machine(
     module_env: CheckedEnvironment,
 ) -> None:
-    """The pool would join the cluster's group before the older machine has contradicted its key."""
     fleet = Fleet(module_env, PLAIN_VMS, size=2)
     machine = fleet.machines[0]
     add_pool_with_a_slow_member(fleet)
@@ -163,18 +160,18 @@ def test_pool_in_a_wrong_account_is_not_asked_together_with_older_witnesses(
     fleet.env.settle(*POOL_REF)
     apply_with_key(fleet.env, POOL_REF, actions.OTHER_ACCOUNT)
     fleet.env.delete_finished_jobs(POOL_REF)
-    fleet.wait_until_pool_is_complete(900)
 
     power_off(fleet, machine)
     fleet.delete_machine(machine)
     fleet.run(900)
-    assert fleet.env.object_of(machine)
+    assert (bool(fleet.env.object_of(machine)), accounts(fleet)) == (True, {actions.HOME_ACCOUNT})
 
     fleet.rotate_key()
+    fleet.wait_until_pool_is_complete(900)
     fleet.wait_until_destroyed(machine)
 
 
-def test_pool_from_an_unread_first_apply_joins_its_cluster_with_a_ready_node(
+def test_pool_from_an_unread_first_apply_tests_a_later_key(
     module_env: CheckedEnvironment,
 ) -> None:
     fleet = Fleet(module_env, PLAIN_VMS, size=1)
@@ -198,49 +195,27 @@ def applies_of(fleet: Fleet, ref: ObjectRef) -> list[Run]:
     return [run for run in fleet.env.cloud.runs.values() if (run.ref, run.op) == (ref, "apply")]
 
 
-@pytest.mark.parametrize("fails", [False, True])
-def test_apply_that_used_a_rejected_key_ends_one_backoff(module_env: CheckedEnvironment, fails: bool) -> None:
-    """The only witness is down when the first machine retries, so that machine is created with the key."""
+@pytest.mark.parametrize("is_wrong", [False, True])
+def test_only_a_successful_test_ends_the_backoff(module_env: CheckedEnvironment, is_wrong: bool) -> None:
     fleet = Fleet(module_env, PLAIN_VMS, size=1)
-    (witness,) = fleet.machines
-    use_wrong_key(fleet)
-    first = fleet.add_machine(joins=False)
-    fleet.wait_for("the key is rejected", lambda: any(run.failed_at for run in applies_of(fleet, first)), 200)
-    if fails:
-        fleet.failing.add(first)
-    fleet.run(35)
-    second = fleet.add_machine(joins=False)
-    fleet.run(1)
-    power_off(fleet, witness)
-    fleet.wait_for("the second machine retries", lambda: len(applies_of(fleet, second)) == 2, 200)
-    assert applies_of(fleet, first)[-1].succeeded != fails
-    assert fleet.env.clock.now() - applies_of(fleet, second)[0].failed_at < SHORTEST_BACKOFF
+    new = fleet.add_machine(joins=False)
+    fleet.env.settle(*new)
+    apply_with_key(fleet.env, new, actions.OTHER_ACCOUNT if is_wrong else actions.HOME_ACCOUNT)
+    fleet.run(SHORTEST_BACKOFF.total_seconds())
+    assert fleet.is_ready(new) != is_wrong
+    assert has_passed_test(fleet.env, applies_of(fleet, new)[0]) != is_wrong
+    assert len(applies_of(fleet, new)) == 2, "the new key ends one backoff, and only a test could end another"
 
 
-def test_apply_whose_key_was_already_stored_ends_no_backoff(module_env: CheckedEnvironment) -> None:
-    fleet = Fleet(module_env, PLAIN_VMS, size=1)
-    first = fleet.add_machine(joins=False)
-    fleet.env.settle(*first)
-    apply_with_key(fleet.env, first, actions.OTHER_ACCOUNT)
-    fleet.run(1)
-    second = fleet.add_machine(joins=False)
-    fleet.wait_for("the second machine retries", lambda: len(applies_of(fleet, second)) == 2, 200)
-    rejected = applies_of(fleet, second)[0]
-    assert rejected.verification.rejected
-    assert fleet.env.clock.now() - rejected.failed_at >= SHORTEST_BACKOFF
-    assert not has_witness(fleet.env, rejected)
-
-
-def test_object_without_inputs_still_keeps_a_new_pool_out_of_its_group(env: CheckedEnvironment) -> None:
-    """The cluster cannot test the wrong key. Its own key must then not count as accepted for the new pool."""
+def test_object_without_inputs_still_keeps_a_wrong_key_untested(env: CheckedEnvironment) -> None:
+    """The cluster cannot test the key, but it has resources to find."""
     starting_points.reset(env, starting_points.cluster_ready)
     actions.delete_secrets(env, CLUSTER_REF, "inputs")
     actions.replace_key(env, CLUSTER_REF, actions.OTHER_ACCOUNT)
     actions.create(env, POOL_REF)
     actions.run_normally(env, rounds=6)
-    (server,) = env.cloud.tracked(POOL_REF)
+    assert not env.cloud.tracked(POOL_REF)
 
-    actions.recreate_identity(env, CLUSTER_REF)  # This restores the key that the cluster has accepted.
-    actions.delete(env, POOL_REF)
+    actions.recreate_identity(env, CLUSTER_REF)  # This restores the tested key.
     actions.run_normally(env)
-    assert env.state_of(POOL_REF).ids == (server,)
+    assert env.cloud.tracked(POOL_REF)
