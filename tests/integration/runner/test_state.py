@@ -19,9 +19,11 @@ from tests.support.runner_pod import (
     Pod,
     state,
 )
+from tests.unit.runner import verification_inputs
 
 from captf_controllers.api import names
 from captf_controllers.api.finalizers import STATE_PROTECTION
+from captf_controllers.runner.missing.states import list_in
 from captf_controllers.state.protection import discard
 from captf_runtime.objects import LEASE, SECRET, annotations_of, labels_of, name_of
 from captf_runtime.testing.faults import Match, forbidden, internal_error
@@ -102,6 +104,19 @@ def test_restore_writes_directly_only_over_an_unlocked_unreadable_state(
     ran = pod.restore(backup, flags=("--force-unlock=stale", "--lock-timeout=0"))
     assert (ran.exit, pod.stored(), "init" in pod.called()) == (bool(error), {BASE: stored}, not error)
     assert not error or error in ran.error["tail"]
+
+
+@pytest.mark.parametrize(("id_in_backup", "is_kept"), [("1", True), ("2", False)])
+def test_restore_keeps_the_entry_of_a_missing_vm(pod: Pod, id_in_backup: str, is_kept: bool) -> None:
+    moved = verification_inputs.entry("vm.a")
+    current = verification_inputs.state("vm.a", [moved], id="1") | {"serial": 9, "lineage": LINEAGE}
+    backup = verification_inputs.state("vm.a", id=id_in_backup, size=0.5) | {"lineage": LINEAGE}
+    pod.put(BASE, gzip.compress(json.dumps(current).encode()))
+    assert pod.restore(gzip.compress(json.dumps(backup).encode())).exit == 0
+    (file,) = pod.image.directory.rglob("restore.tfstate")
+    pushed = json.loads(file.read_bytes())
+    assert list_in(pushed).entries == (moved,) * is_kept
+    assert pushed | {"outputs": {}} == backup
 
 
 QUOTA = "exceeded quota: team, requested: secrets=1"

@@ -34,7 +34,7 @@ def describe_resources(refreshed: RefreshResult, request: VerificationRequest) -
     return {
         address: Entry(
             address,
-            id=text_at(one, "uuid") or text_at(one, "id"),
+            id=_id(one),
             since=request.now,
             machine=machines[address],
             is_vm=address in vms,
@@ -42,6 +42,15 @@ def describe_resources(refreshed: RefreshResult, request: VerificationRequest) -
         )
         for address, one in attributes.items()
     }
+
+
+def ids_in(state: State) -> dict[str, str]:
+    """Return the `Entry.id` of each resource of a state, by address."""
+    return {address: _id(mapping_at(one, "attributes")) for address, one in _instances(state).items()}
+
+
+def _id(attributes: Mapping[str, Any]) -> str:
+    return text_at(attributes, "uuid") or text_at(attributes, "id")
 
 
 def _vms(

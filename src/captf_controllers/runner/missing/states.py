@@ -1,6 +1,6 @@
 """Builds the states in which a Job keeps its missing resources. All functions are pure.
 
-Each result is the next serial of its state.
+Each result is the next serial of its state, except that of `before_restore`.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from typing import Any
 
 from captf_controllers.json_paths import at, mapping_at
 from captf_controllers.runner.missing.entries import MissingList
-from captf_controllers.runner.missing.resources import has_new_name_or_serial
+from captf_controllers.runner.missing.resources import has_new_name_or_serial, ids_in
 from captf_controllers.runner.plan.provider_table import FALSELY_MISSING
 from captf_controllers.runner.plan.refresh_result import RefreshResult, State, addresses_in, without_instances
 from captf_controllers.runner.plan.summary import MISSING_OUTPUT
@@ -34,6 +34,20 @@ def with_list(state: State, listed: MissingList, *, without: Collection[str] = (
         outputs[MISSING_OUTPUT] = output
     resources = without_instances(state, without) if without else state["resources"]
     return {**state, "serial": state["serial"] + 1, "outputs": outputs, "resources": resources}
+
+
+def before_restore(backup: State, current: MissingList) -> dict[str, Any] | None:
+    """Return a backup with the current entries of its resources, or None if it already has them.
+
+    The state is the only memory of a miss. With an older backup, a VM that has moved would otherwise look deleted.
+    """
+    ids, listed = ids_in(backup), list_in(backup)
+    kept = {entry.address: entry for entry in current.entries if ids.get(entry.address) == entry.id}
+    if set(listed.entries).issuperset(kept.values()):
+        return None
+    entries = {entry.address: entry for entry in listed.entries} | kept
+    restored = with_list(backup, listed._replace(entries=tuple(sorted(entries.values()))))
+    return restored | {"serial": backup["serial"]}
 
 
 def after_check(

@@ -101,6 +101,10 @@ class Backend:
         """Return the stored state, with each fraction as a `Number`. Raise `ApiError` if it cannot be read."""
         return self._sidecar.call("GET", "/state", timeout=STATE_TIMEOUT, parse_float=Number)
 
+    def read_replaced(self) -> dict[str, Any]:
+        """Return the state that a restore will replace, for which `read` returns an empty one. Raise like `read`."""
+        return self._sidecar.call("GET", "/state/copy", timeout=STATE_TIMEOUT)
+
     def register_secrets(self) -> bool:
         """Register the sensitive values of the newest state for redaction. Return whether it could be read.
 
