@@ -21,8 +21,9 @@ AccountGroup = Annotated[datetime, msgspec.Meta(tz=True)] | None
 _MAX_LOSSES_LENGTH: Final = 4096
 
 
-class _Loss(msgspec.Struct):
+class _Loss(msgspec.Struct, rename="camel"):
     instance: bool | None = None
+    ready_since: str | None = None
     outlived: bool = False
 
 
@@ -49,11 +50,14 @@ def needs_person(*, has_moved: bool, group: AccountGroup, cluster_group: Account
 
 
 def records_move(losses: str | None, suffix: str) -> bool:
-    """Return whether a machine's `captf.io/losses` records a moved VM. A copied manifest has another state suffix."""
+    """Return whether a machine's `captf.io/losses` records a moved VM. A copied manifest has another state suffix.
+
+    A missing VM whose Node was Ready for less than ten minutes counts too, because the state has no time of its miss.
+    """
     found = try_decode(losses, _Losses) if losses and len(losses) <= _MAX_LOSSES_LENGTH else None
     if found is None or found.suffix != suffix:
         return False
-    return any(one.instance and one.outlived for one in found.items.values())
+    return any(one.instance and (one.outlived or one.ready_since) for one in found.items.values())
 
 
 def has_moved(machine: Mapping[str, Any]) -> bool:
