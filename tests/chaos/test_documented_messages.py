@@ -189,6 +189,19 @@ def test_destroy_of_a_retained_state_announces_its_question(captf: CommandLine) 
     assert "/allow-missing" in why(captf)
 
 
+def test_first_apply_with_wrong_credentials_suggests_their_correction_before_an_approval(
+    captf: CommandLine,
+) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS, 1)
+    use_wrong_key(fleet)
+    new = fleet.add_machine()
+    fleet.run(BACKOFF_SECONDS)
+    assert message(captf, new).startswith("the apply would create resources with untested credentials")
+    assert re.search(r"(?s)1\. [^\n]*correct the credentials.*3\. Approve the plan", why(captf, new))
+    fleet.rotate_key()
+    fleet.wait_until_ready(new)
+
+
 def test_only_control_plane_machine_that_has_moved_must_be_moved_back(captf: CommandLine) -> None:
     fleet = Fleet(captf.harness, PLAIN_VMS, 1)
     labels = {CONTROL_PLANE: "", CLUSTER_NAME: "prod"}

@@ -116,6 +116,11 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
         title="the apply would delete or replace resources that may be in use",
         ends=USER_ACTS,
     ),
+    (reasons.DESTRUCTIVE_PLAN_BLOCKED, causes.UNTESTED_CREDENTIALS): Advice(
+        *do.APPROVE_UNTESTED,
+        title="the apply would create resources with untested credentials, and needs approval",
+        ends="another object finds its resources with the credentials, or the plan is approved",
+    ),
     **{
         (reason, cause): Advice(*_WAITS.get(reason, ()), *_NO_DESTROY)
         for reason in reasons.WAITS

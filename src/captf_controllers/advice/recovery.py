@@ -310,6 +310,16 @@ _READ_PLAN = (
 )
 _APPROVE_PLAN = "captf plan approve $plan -n $namespace"
 APPROVE = (*_READ_PLAN, Option("review and approve the plan", _APPROVE_PLAN))
+APPROVE_UNTESTED = (
+    _safe(
+        "check whether other objects find their resources, and correct the credentials if they do not",
+        "captf top -n $namespace",
+    ),
+    *_READ_PLAN,
+    Option(
+        "approve the plan, if you have checked the account and the region of the credentials", _APPROVE_PLAN
+    ),
+)
 KEEP_VMS = (
     Option(
         "keep the VM, if it runs although its creation has failed",

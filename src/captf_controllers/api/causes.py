@@ -15,6 +15,8 @@ NOT_CONFIRMED: Final = "NotConfirmed"
 # DestructivePlanBlocked
 #: The plan deletes, replaces or forgets VMs that may be in use.
 ENDS_VMS: Final = "EndsVMs"
+#: The plan creates resources with credentials that may select another account.
+UNTESTED_CREDENTIALS: Final = "UntestedCredentials"
 
 # OutputsValid and Deleting
 #: Another machine of the cluster has the same instance.
