@@ -129,6 +129,7 @@ WITHOUT_DESTROY = (
 )
 ONLY_WHILE_LIVE = (
     *recovery.APPROVE,
+    *recovery.APPROVE_UNTESTED,
     *recovery.END_VMS,
     *recovery.KEEP_VMS,
     recovery.CHECK_DRIFT,

@@ -81,6 +81,11 @@ def test_other_annotation_records_no_move(text: str | None) -> None:
     assert not records_move(text, MACHINE.owner.suffix)
 
 
+def test_vm_that_was_missing_while_its_node_was_ready_counts_as_moved() -> None:
+    ledger = with_losses('{"instance":true,"readySince":"2026-01-01T00:01:26Z"}')
+    assert ledger.recorded_as_moved == {"web"}
+
+
 def test_record_of_a_move_lasts_until_a_job_finds_the_vm() -> None:
     ledger = with_losses(MOVED)
     assert transitions.moved_vms_found(ledger, but={"web"}).recorded_as_moved == {"web"}

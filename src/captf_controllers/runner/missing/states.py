@@ -1,6 +1,6 @@
 """Builds the states in which a Job keeps its missing resources. All functions are pure.
 
-Each result is the next serial of its state, except that of `before_restore`.
+Each result is the next serial of its state. Only `before_restore` keeps the serial.
 """
 
 from __future__ import annotations
