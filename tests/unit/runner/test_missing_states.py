@@ -13,6 +13,7 @@ from captf_controllers.runner.missing.states import (
     after_check,
     after_failed_apply,
     after_partial_apply,
+    before_restore,
     list_in,
     with_list,
 )
@@ -36,6 +37,20 @@ def test_list_is_stored_as_the_next_serial_and_an_empty_one_has_no_output(listed
     stored = with_list(before, listed)
     assert (list_in(stored), stored["serial"], stored["resources"]) == (listed, 2, before["resources"])
     assert stored["outputs"].keys() == {"provider_id", *[MISSING_OUTPUT] * any(listed)}
+
+
+def test_backup_gets_the_current_entries_of_its_resources_and_keeps_the_rest() -> None:
+    disk = entry("disk.a")
+    backup = state("vm.a disk.a", [disk, VM._replace(since="earlier")], id="1")
+    restored = before_restore(backup, MissingList((VM, entry("vm.removed"))))
+    assert restored == state("vm.a disk.a", [disk, VM], id="1")
+
+
+@pytest.mark.parametrize(
+    "backup", [state("vm.a", [VM], id="1"), state("vm.a", id="2"), state("disk.a", id="1")]
+)
+def test_backup_is_unchanged_if_it_lacks_no_entry(backup: dict[str, Any]) -> None:
+    assert before_restore(backup, LISTED) is None
 
 
 def test_spared_resource_leaves_the_state() -> None:
