@@ -25,6 +25,11 @@ class Findings:
         return list_in(self.refreshed.before)
 
     @cached_property
+    def ready(self) -> frozenset[str]:
+        """The machines whose Node is Ready."""
+        return frozenset(self.verification.request.ready)
+
+    @cached_property
     def resources(self) -> dict[str, Entry]:
         """The entry that each resource of the state would get for a first miss."""
         return describe_resources(self.refreshed, self.verification.request)

@@ -201,12 +201,12 @@ def _must_be_spared(findings: Findings, entry: Entry) -> bool:
     if entry.is_renamed:
         return True
     if entry.address in findings.refreshed.unread:
-        return entry.is_vm or entry.machine not in findings.verification.request.ready
+        return entry.is_vm or entry.machine not in findings.ready
     return findings.refreshed.has_failed
 
 
 def _runs_ready_node(findings: Findings, entry: Entry) -> bool:
-    ready = findings.verification.request.ready
+    ready = findings.ready
     return entry.is_vm and (entry.machine in ready or (entry.machine == ANY_MEMBER and bool(ready)))
 
 
