@@ -13,6 +13,7 @@ PARTS = {
     "exempt-after-move": {SKIP: LOST_NODE_REF},
     "exempt-by-user": {SKIP: ""},
     "had-node": {keys.HAD_NODE: "true"},
+    "moved": {keys.INSTANCE_MISSED: "moved"},
     "opted-out": {keys.KEEP_DATA: "false"},
     "user-request": {keys.REMEDIATE_MACHINE: ""},
     "own-request": {keys.REMEDIATE_MACHINE: "", keys.REMEDIATION_REQUESTED: "the instance is terminated"},

@@ -10,7 +10,13 @@ from tests.unit.reconcile.annotated_machines import SKIP, machine
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.ledger.data_disks import adds_data_disks
-from captf_controllers.observe.exemptions import HAS_DATA, LOST_NODE_REF, exemption_changes
+from captf_controllers.observe.exemptions import (
+    HAS_DATA,
+    HAS_MOVED,
+    LOST_NODE_REF,
+    exemption_changes,
+    is_protected,
+)
 from captf_runtime.objects import Object
 
 
@@ -30,6 +36,9 @@ from captf_runtime.objects import Object
         ("disks joined terminating", {}),
         ("disks had-node", {SKIP: HAS_DATA}),
         ("exempt", {}),
+        ("moved joined", {SKIP: HAS_MOVED}),
+        ("moved joined failed", {}),
+        ("moved joined user-request", {}),
         ("control-plane", {}),
         ("control-plane joined", {keys.HAD_NODE: "true"}),
         ("control-plane had-node", {SKIP: LOST_NODE_REF}),
@@ -41,6 +50,10 @@ from captf_runtime.objects import Object
 def test_exemption(facts: str, changes: Object) -> None:
     words = facts.split()
     assert exemption_changes(machine(words), has_disks="disks" in words) == changes
+
+
+def test_machine_that_an_earlier_release_has_recorded_as_moved_is_protected_before_its_exemption() -> None:
+    assert is_protected(machine(["moved"]), has_disks=False)
 
 
 @pytest.mark.parametrize(
