@@ -7,7 +7,7 @@ one that must be stored for a question.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import NamedTuple
@@ -64,10 +64,13 @@ class Lookups:
         self.missing.discard(name)
         self.known_since.pop(name, None)
 
-    def restore(self, names: Iterable[str], all_misses: Mapping[str, list[Miss]]) -> None:
-        """Record that a state of unknown age, which lists these resources, has replaced the current one."""
+    def restore(
+        self, names: Iterable[str], replaced: Collection[str], all_misses: Mapping[str, list[Miss]]
+    ) -> None:
+        """Record that a state of unknown age with these resources has replaced a state with the `replaced` ones."""
         for name in names:
-            self.known_since.pop(name, None)
+            if name not in replaced:
+                self.known_since.pop(name, None)
             if name in all_misses:
                 self.misses[name] = list(all_misses[name])
 
