@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Callable
 
 import pytest
@@ -15,6 +16,7 @@ from tests.support.deletion_case import Case
 from tests.support.environment import IDENTITY, Harness
 from tests.support.steps import do, run_steps
 
+from captf_controllers.api import causes
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER_IDENTITY
 from captf_controllers.observe.previous import read_previous
 
@@ -106,4 +108,10 @@ def test_migration_finds_the_same_facts_in_the_conditions(harness: Harness, situ
     case = Case(harness, "TerraformMachinePool")
     SITUATIONS[situation](case)
     pruned = {name: value for name, value in case.status.items() if name not in TYPED_FIELDS}
-    assert read_previous(case.object | {"status": pruned}) == read_previous(case.object)
+    migrated = read_previous(case.object | {"status": pruned})
+    obj = copy.deepcopy(case.object)
+    if (blocker := migrated.blocker("destroy")) and blocker.reason == causes.NAMESPACE_TERMINATING:
+        obj["status"]["deletion"]["blocker"]["detail"] = (
+            blocker.detail
+        )  # The condition has other text for users.
+    assert migrated == read_previous(obj)

@@ -65,6 +65,8 @@ KINDS = {
 }
 #: The conditions that the current version reports more precisely than the release that wrote the object.
 CORRECTED = {"adopted": {"ApplyJobSucceeded": ("True", "ApplySucceeded")}}
+#: That release has reported the unchanged inputs of an object with a lost state as a pending apply.
+CORRECTED_IN = {"stored_by_v0.4.1.json.gz": {"state-lost": {"InputsApplied": ("True", "InputsApplied")}}}
 #: The conditions whose cause was already gone when the release wrote the object.
 STALE = {"retained": ("DependenciesReady", ("Unknown", "WaitingForOwner"))}
 
@@ -146,10 +148,11 @@ def test_objects_stored_by_a_release_stay_unchanged_and_can_be_recovered(
         ]
 
     before = stored()
+    corrected = CORRECTED | CORRECTED_IN.get(recording.name, {})
     for obj in workloads:
         kind, name = obj["kind"], name_of(obj)
         harness.settle(kind, name, namespace)
-        expected = dict(item for item in says(obj).items() if item != STALE.get(name)) | CORRECTED.get(
+        expected = dict(item for item in says(obj).items() if item != STALE.get(name)) | corrected.get(
             name, {}
         )
         assert says(harness.get(kind, name, namespace)) == expected, name
