@@ -13,6 +13,7 @@ from captf_controllers.status.observation import Observation
 from captf_controllers.text import join_first
 from captf_runtime.objects import Object, name_of
 
+NOTHING_TO_DO = "You need to do nothing"
 NAMES_SHOWN = 3
 PAUSED_BY_ANNOTATION = f"the annotation {keys.PAUSED} is set"
 MOVE_WAITS = ". clusterctl move waits for this object"

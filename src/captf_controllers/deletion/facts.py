@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.workspace import DeletionPolicy
 from captf_controllers.capi.node_health import is_machine_draining, waiting_for_drain
 from captf_controllers.jobs.history import backoff_remaining
-from captf_controllers.missing.explanation import Explanation
 from captf_controllers.observe.evidence import Dependent, Evidence, Subject, find_failed_destroy
 from captf_controllers.observe.holds import CheckedState, StateHold, may_list_resources
 from captf_controllers.observe.previous import FailedJob
@@ -19,6 +19,9 @@ from captf_runtime.objects import (
     format_time,
     is_deleting,
 )
+
+if TYPE_CHECKING:  # `captf why` must not import the manager's cache.
+    from captf_controllers.missing.explanation import Explanation
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final, NamedTuple
 
+from captf_controllers.advice.messages import NOTHING_TO_DO
 from captf_controllers.api import causes
 from captf_controllers.api.kinds import TERRAFORM_MACHINE
 from captf_controllers.capi.node_health import has_failed_check, is_node_down, owner_condition
@@ -20,7 +21,6 @@ from captf_controllers.runner.missing.entries import ANY_MEMBER, Entry
 from captf_controllers.status.conditions import clamp
 from captf_runtime.objects import Object, format_time, is_deleting
 
-NOTHING_TO_DO: Final = "You need to do nothing"
 #: A test of credentials normally ends before the first retry. After this many failures, a person should look.
 _FAILURES_DURING_TEST: Final = 3
 _MAX_NAME_BYTES: Final = 200

@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from datetime import timedelta
 
+from captf_controllers.advice.messages import NOTHING_TO_DO
 from captf_controllers.api import causes, labels, names, reasons
 from captf_controllers.api.kinds import MACHINE_HEALTH_CHECK
 from captf_controllers.capi.health_checks import node_timeout
@@ -12,7 +13,6 @@ from captf_controllers.capi.node_health import has_failed_check, silent_node
 from captf_controllers.cli.inspection import Inspection
 from captf_controllers.cli.why.diagnosis import age
 from captf_controllers.json_paths import list_at, text_at
-from captf_controllers.missing.explanation import NOTHING_TO_DO
 from captf_controllers.state.missing import missing_in
 from captf_controllers.status.conditions import legible
 from captf_controllers.status.observation import JOB_FAILURES, Observation
