@@ -1,4 +1,4 @@
-"""What an administrator does to a `Fleet`'s VMs without Terraform: migrate, stop, rename and restore them."""
+"""Migrates, stops, renames and restores a `Fleet`'s VMs without Terraform, as an administrator does."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What the Jobs have really missed, and when each Node was Ready. The invariants judge every loss by these facts.
+"""Records the Jobs' real misses, and when each Node was Ready. The invariants judge every loss by these facts.
 
 None of them comes from CAPTF's list of missing resources. A Job can look for a resource and then fail to store the
 result, so each promise uses the time that demands less: the first miss that may be stored for a wait, and the first

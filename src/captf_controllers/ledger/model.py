@@ -191,7 +191,7 @@ class Ledger:
 
     @property
     def verified(self) -> VerifiedValues | None:
-        """What Jobs have reported about the resources, if any has."""
+        """The Jobs' report about the resources, or None if no Job has reported."""
         return self.durable.verified if self.durable is not None else None
 
     @property

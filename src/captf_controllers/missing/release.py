@@ -74,7 +74,7 @@ class CheckSeries(NamedTuple):
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Facts:
-    """What the table knows about a missing resource, beside its entry.
+    """The inputs of the table for one missing resource, apart from its entry.
 
     Attributes:
         is_allowed: whether a user has set `allow-missing` for it.

@@ -76,7 +76,7 @@ def copy_providers(
 ) -> list[Binary]:
     """Copy the providers for one architecture from a packed or unpacked mirror, and return their binaries.
 
-    A module gets the versions of the mirror, but a wrapper with `captf-workdir` keeps those of its lock file.
+    A module gets the versions of the mirror, but a wrapper with `captf-workdir` keeps its lock file's versions.
 
     Args:
         only: The addresses of the providers to copy. None copies all.

@@ -15,7 +15,7 @@ from captf_controllers.runner.plan.refresh_result import RefreshResult
 
 @dataclass(frozen=True)
 class Findings:
-    """What one refresh shows. Each mapping has addresses as its keys."""
+    """The results of one refresh. Each mapping has addresses as its keys."""
 
     verification: Verification
     refreshed: RefreshResult

@@ -36,14 +36,14 @@ class Stop(NamedTuple):
 
 @dataclass(frozen=True)
 class Judgement:
-    """What a Job does after a refresh. If it stores anything, its saved plan is outdated.
+    """The next steps of a Job after a refresh. If it stores anything, its saved plan is outdated.
 
     Attributes:
         listed: the list that the state must have.
         must_store: whether the Job stores that list now. A check that does not stop stores it with its outputs.
         spared: the released resources to remove from the state, because their IDs may be someone else's.
         left_out: the members of a pool that an apply does not change, because their entries are not released.
-        missed: the resources that the Job has missed, apart from those of the members that it leaves out.
+        missed: the resources that the Job has missed, unless they belong to a member in `left_out`.
         unread_vms: the VMs for which a destroy stops, because its failed refresh has not read them.
         untested_creations: the providers whose resources an apply would create with untested credentials.
     """

@@ -50,7 +50,7 @@ class PodCredentials(NamedTuple):
 
 
 class Verification(NamedTuple):
-    """The manager's request, together with the pod's credentials. The fields are those of `VerificationReport`."""
+    """The manager's request, together with the pod's credentials. `VerificationReport` describes the fields."""
 
     request: VerificationRequest = VerificationRequest()
     credentials: str = ""
@@ -78,7 +78,7 @@ class Verification(NamedTuple):
         return VerificationReport(self.credentials, self.matched) if self.credentials else None
 
     def untested(self, providers: Iterable[str]) -> set[str]:
-        """Return those of the providers for which no earlier Job has tested the pod's credentials."""
+        """Return the providers for which no earlier Job has tested the pod's credentials."""
         if not self.credentials:
             return set()
         keys = {name: name if name in self.request.tested else OTHER_PROVIDERS for name in providers}

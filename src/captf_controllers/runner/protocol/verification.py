@@ -1,4 +1,4 @@
-"""What the manager tells a Job about missing resources and credentials, and what the Job reports about them."""
+"""The manager's request and the Job's report about missing resources and credentials."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class VerificationRequest:
     #: The manager's time when it created the Job.
     now: str = ""
     has_resources: bool = False
-    #: Whether the module runs Nodes. That of a TerraformCluster does not.
+    #: Whether the module runs Nodes. A TerraformCluster's module does not.
     has_instances: bool = False
     #: The name of a TerraformMachine, or the start of the names of a pool's members. At most one is set.
     machine: str = ""
@@ -84,7 +84,7 @@ class StopCause(StrEnum):
 
 @dataclass(frozen=True)
 class VerificationReport:
-    """What a Job has learned about its credentials and its resources. The missing ones are listed in the state."""
+    """A Job's findings about its credentials and its resources. The missing resources are listed in the state."""
 
     #: The hash of the pod's credentials, with the request's salt.
     credentials: str = ""
