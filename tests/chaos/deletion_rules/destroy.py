@@ -197,7 +197,7 @@ def _last_failures(env: CloudEnvironment, reconcile: Reconcile, obj: Object) -> 
     """
     earlier = [run for run in facts.destroys_of(env, reconcile.ref, obj) if run not in reconcile.new_runs]
     failures = list(takewhile(lambda run: run.outcome in FAILURE_REASONS, reversed(earlier)))
-    if not failures or (failures[0].rejected_in and failures[0].judgement.stop):
+    if not failures or failures[0].is_unrecorded or (failures[0].rejected_in and failures[0].judgement.stop):
         return []
     is_last_run = obj.get("status", {}).get("lastRun", {}).get("job") == failures[0].name
     return failures if is_last_run or _has_job(env, failures[0]) else []
