@@ -49,6 +49,11 @@ def before_first_apply(
         if matched and matched >= tested.keys() - {OTHER_PROVIDERS}:
             return tested  # This saves each of many new machines a list of all objects.
 
+    last = evidence.jobs.newest("apply")
+    if last is not None and last.resources_missing and has_test_passed(cache, evidence, last):
+        # A pod can get other values than the manager predicts, as from a webhook. The hash of its runner must stay.
+        return tested
+
     others = list(testers.read_testers(cache, evidence, inputs))
     untested = _providers_to_find(cache, evidence, others, was_tested=bool(tested)) - matched
     if not untested:
@@ -57,7 +62,6 @@ def before_first_apply(
         store_tested(client, cluster, source, dict.fromkeys(tested.keys() - matched) | current)
         return {name: tested[name] for name in matched} | current
 
-    last = evidence.jobs.newest("apply")
     since = last.job.created if last else evidence.created
     awaited = [one for one in others if one.is_awaited(evidence.now) and any(map(one.may_have, untested))]
     awaited += _ask(client, others, untested, since, evidence.now)
