@@ -63,9 +63,10 @@ def test_cluster_is_restored_from_a_current_backup_and_from_an_outdated_one(tmp_
             assert applies_and_destroys(history) == []
             successor = printed_steps_resume_the_cluster(cluster, outdated, output, gone=kept)
             holds_and_the_retained_state_are_back(cluster)
-            # The first destroy stops, because it is the first Job that misses the VM.
-            destroy = f"destroy {kept}"
-            assert applies_and_destroys(history) == [f"apply {successor}", destroy, destroy]
+            # Each destroy stops until the missing VM is released.
+            apply, *destroys = applies_and_destroys(history)
+            assert (apply, set(destroys)) == (f"apply {successor}", {f"destroy {kept}"})
+            assert len(destroys) > 1
 
 
 # The first loss

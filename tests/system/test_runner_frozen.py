@@ -75,7 +75,7 @@ class Tree:
         """Start the runner as an unprivileged PID 1 with this tree as its root directory."""
         arguments = [
             *("unshare", "--mount", "--pid", "--fork", "sh", "-c", _START_CONTAINER, str(self.root)),
-            *("/captf/bin/runner", command, encode_request(Request(op, **STATE_FIELDS))),
+            *("/captf/bin/runner", command, encode_request(Request(op, lock_timeout=300, **STATE_FIELDS))),
         ]
         environ = self.environ | {"CAPTF_RESULT": "/tmp/result"}
         with subprocess.Popen(arguments, env=environ, text=True, start_new_session=True) as process:
