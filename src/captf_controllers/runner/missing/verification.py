@@ -103,6 +103,9 @@ def read_verification(root: Path, config: Path, environ: Mapping[str, str]) -> V
     if fields is None or fields.keys() - VerificationRequest.__annotations__.keys():
         raise PrepareError(f"{REQUEST_FILE} is not a request of this release")
     request = VerificationRequest(**fields)
+    # If the pod is a local process, each path in its environment begins with a folder that is new for every pod.
+    pod_root = str(config.absolute().parent.parent).rstrip("/")
+    environ = {name: value.replace(pod_root, "") for name, value in environ.items()}
     return Verification.of(request, PodCredentials(files, environ, request.variables, volumes))
 
 
