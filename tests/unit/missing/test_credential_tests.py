@@ -72,6 +72,15 @@ def test_credentials_count_as_tested_if_the_cluster_has_nothing_to_find(
     assert (untested(tested), tested, asked(cluster)) == (set(), stored(cluster), [])
 
 
+@pytest.mark.parametrize("has_stopped", [True, False])
+def test_hash_that_a_stopped_apply_has_reported_stays_if_the_manager_predicts_another(
+    cluster: Cluster, has_stopped: bool
+) -> None:
+    store(cluster, {"vms": OLD})
+    last = replace(stopped("apply", 5, accepted=UNTOUCHED), resources_missing=has_stopped)
+    assert (first_apply(cluster, last) == {"vms": OLD}) is has_stopped
+
+
 def test_provider_with_nothing_to_find_needs_no_test_once_the_others_are_tested(cluster: Cluster) -> None:
     store(cluster, {"dns": NEW, "vms": OLD})
     cluster.add_tester("a", ("dns",))
