@@ -28,7 +28,7 @@ from captf_runtime.objects import Object
 
 GOLDEN = Path(__file__).with_name("golden")
 #: UIDs and hashes. They change with every unrelated field of the hashed inputs.
-HEX_ID = re.compile(r"\b(?=[0-9a-f-]*[a-f]|\d{6}\b)[0-9a-f]{6}[0-9a-f-]*\b")
+HEX_ID = re.compile(r"\b(?=[0-9a-f-]*[a-f]|\d{6}\b|\d{12}\b)[0-9a-f]{6}[0-9a-f-]*\b")
 #: Fields that hold text for people.
 TEXT_FIELDS = (".message", ".summary", ".detail")
 
