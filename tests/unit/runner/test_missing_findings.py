@@ -5,7 +5,20 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from tests.unit.runner.verification_inputs import CLOUD, DNS, MACHINE, NOW, TESTED, entry, pod, refresh
+from tests.unit.runner.verification_inputs import (
+    CLOUD,
+    DNS,
+    MACHINE,
+    NOW,
+    POOL,
+    TESTED,
+    A,
+    B,
+    entry,
+    of,
+    pod,
+    refresh,
+)
 
 from captf_controllers.runner.missing.entries import Entry
 from captf_controllers.runner.missing.findings import Findings
@@ -73,10 +86,27 @@ def test_confirmation_keeps_the_time_of_the_doubted_miss() -> None:
     assert Findings(pod(), refresh("disk.a", "vm.a", listed=[DOUBTED])).entries == {"vm.a": VM}
 
 
-def test_entry_applies_to_one_address_and_id() -> None:
-    listed = [entry("vm.a", id="2"), entry("vm.gone")]
+def test_entry_applies_to_one_type_and_id() -> None:
+    listed = [entry("vm.a", id="2"), entry("vm.gone", id="3"), entry("volume.gone")]
     findings = Findings(pod(changed=["exports"]), refresh("disk.a", "vm.a", listed=listed))
     assert (findings.listed, findings.entries) == ({}, {"vm.a": DOUBTED._replace(since=NOW)})
+
+
+def test_entry_follows_a_moved_resource_and_gets_the_member_of_its_new_address() -> None:
+    findings = Findings(pod(changed=["exports"], **POOL), refresh("", of(B), listed=[entry(of(A), A)]))
+    assert findings.entries == {of(B): entry(of(B), B)}
+
+
+def test_entry_does_not_pass_to_a_second_resource_with_its_id() -> None:
+    assert Findings(pod(), refresh("", "vm.a vm.b", listed=[VM])).listed == {"vm.a": VM}
+
+
+@pytest.mark.parametrize(
+    "since", ["", "yesterday", "2027-01-02", "2027-01-02T03:00:00", "9999-01-02T03:00:00Z"]
+)
+def test_entry_without_a_valid_time_gets_the_time_of_the_job(since: str) -> None:
+    findings = Findings(pod(), refresh("disk.a", "vm.a", listed=[VM._replace(since=since)]))
+    assert findings.entries == {"vm.a": VM._replace(since=NOW)}
 
 
 def test_entry_of_an_earlier_release_gets_its_time_and_id_from_the_next_job() -> None:

@@ -42,8 +42,13 @@ def test_list_is_stored_as_the_next_serial_and_an_empty_one_has_no_output(listed
 def test_backup_gets_the_current_entries_of_its_resources_and_keeps_the_rest() -> None:
     disk = entry("disk.a")
     backup = state("vm.a disk.a", [disk, VM._replace(since="earlier")], id="1")
-    restored = before_restore(backup, MissingList((VM, entry("vm.removed"))))
+    restored = before_restore(backup, MissingList((VM, entry("vm.removed", id="2"))))
     assert restored == state("vm.a disk.a", [disk, VM], id="1")
+
+
+def test_backup_from_before_a_move_gets_the_entry_at_its_own_address() -> None:
+    restored = before_restore(state("vm.old", id="1"), MissingList((entry("vm.new"),)))
+    assert restored == state("vm.old", [entry("vm.old")], id="1")
 
 
 @pytest.mark.parametrize(

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from hashlib import sha256
 from typing import Any, NamedTuple
 
 from captf_controllers.json_paths import at, list_at, text_at
+from captf_controllers.runner.plan.resource_types import block_of
 
 #: The `machine` of a pool's VM if nothing shows which member runs on it.
 ANY_MEMBER = "*"
 
 
 class Entry(NamedTuple):
-    """One missing resource. It applies only while the state has this ID at this address.
+    """One missing resource. It applies only while the state has a resource with this ID. See `MissingList.applied_to`.
 
     Attributes:
         since: the manager's time when it created the first Job that missed the resource.
@@ -71,6 +73,25 @@ class MissingList(NamedTuple):
     def addresses(self) -> frozenset[str]:
         """The resources that are missing, or that the outputs treat as missing."""
         return frozenset(entry.address for entry in self.entries).union(self.reported)
+
+    def applied_to(self, ids: Mapping[str, str]) -> dict[str, Entry]:
+        """Return the entries that apply to a state with these IDs, by address.
+
+        After `state mv` or a `moved` block, an entry follows the resource with its type and ID. The new address may
+        name another member of a pool, so that entry has no `machine`.
+        """
+        in_place = {one.address: one for one in self.entries if ids.get(one.address) == one.id}
+        displaced = {
+            (block_of(one.address)[0], one.id): one
+            for one in self.entries
+            if one.id and one.address not in in_place
+        }
+        moved = {
+            address: entry._replace(address=address, machine="")
+            for address, id_ in ids.items()
+            if (entry := displaced.get((block_of(address)[0], id_)))
+        }
+        return moved | in_place
 
     def to_output(self) -> dict[str, Any] | None:
         """Return the output for a state, or None if the state needs none."""

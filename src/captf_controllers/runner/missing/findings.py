@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import datetime
 from functools import cached_property
 
 from captf_controllers.runner.missing.entries import Entry, MissingList
@@ -37,10 +38,9 @@ class Findings:
     @cached_property
     def listed(self) -> dict[str, Entry]:
         """The stored entries that still apply. One from a release up to 0.12.0 has neither a time nor an ID."""
-        in_state = (entry for entry in self.stored.entries if entry.address in self.refreshed.types)
-        return {
-            one.address: one for one in in_state if not one.since or one.id == self.resources[one.address].id
-        }
+        ids = {address: one.id for address, one in self.resources.items()}
+        old = (one for one in self.stored.entries if not (one.since or one.id))
+        return {one.address: one for one in old if one.address in ids} | self.stored.applied_to(ids)
 
     @cached_property
     def renamed(self) -> dict[str, str]:
@@ -103,7 +103,7 @@ class Findings:
         earlier = self.listed.get(address, new)
         # The outputs may no longer have the provider ID that has shown the resource to be a VM.
         entry = new._replace(
-            since=earlier.since or new.since,
+            since=earlier.since if _is_time_until(earlier.since, new.since) else new.since,
             machine=earlier.machine or new.machine,
             is_confirmed=earlier.is_confirmed,
             is_renamed=earlier.is_renamed,
@@ -123,3 +123,11 @@ class Findings:
 
     def providers_of(self, addresses: Iterable[str]) -> set[str]:
         return {self.refreshed.types[address].provider for address in addresses}
+
+
+def _is_time_until(text: str, now: str) -> bool:
+    """Return whether the manager could have written this time. With any other value, its wait would never end."""
+    try:
+        return f"{datetime.fromisoformat(text):%Y-%m-%dT%H:%M:%SZ}" == text and text <= now
+    except ValueError:
+        return False

@@ -41,8 +41,8 @@ def before_restore(backup: State, current: MissingList) -> dict[str, Any] | None
 
     The state is the only memory of a miss. With an older backup, a VM that has moved would otherwise look deleted.
     """
-    ids, listed = ids_in(backup), list_in(backup)
-    kept = {entry.address: entry for entry in current.entries if ids.get(entry.address) == entry.id}
+    listed = list_in(backup)
+    kept = current.applied_to(ids_in(backup))
     if set(listed.entries).issuperset(kept.values()):
         return None
     entries = {entry.address: entry for entry in listed.entries} | kept
