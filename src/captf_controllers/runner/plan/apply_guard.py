@@ -76,7 +76,7 @@ class ApplyGuard:
         """Review a plan in which some members, whose names are in their addresses, have no changes."""
         pattern = member_pattern(members)
         drifted = (text_at(one, "address") for one in list_at(plan.document, "resource_drift"))
-        addresses = {*drifted, *(change.name for change in plan.resources)}
+        addresses = {*drifted, *(change.name for change in plan.resources if change.can_be_target)}
         left_out = {one for one in addresses if any(name in members for name in pattern.findall(one))}
         resources = (
             replace(one, actions=("no-op",)) if one.name in left_out else one for one in plan.resources
