@@ -11,7 +11,7 @@ it, because an ID may belong to someone else by then.
 from __future__ import annotations
 
 from base64 import b64encode
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator
 from contextlib import suppress
 from datetime import datetime, timedelta
 from typing import Final, Literal
@@ -21,6 +21,7 @@ import msgspec
 from captf_controllers.api import labels, names, storage_keys
 from captf_controllers.api.kinds import kind_short
 from captf_controllers.api.owner import Owner
+from captf_controllers.runner.missing.entries import MissingList
 from captf_controllers.state.descriptions import Resources, managed_resources
 from captf_controllers.state.leftovers import keeps_only_a_disk
 from captf_controllers.state.parsing import StateUnreadable, data_of
@@ -75,14 +76,21 @@ class Note(msgspec.Struct, frozen=True, omit_defaults=True):
     reason: NoteReason = "NotFound"
 
 
-def resources_to_note(client: Verbs, owner: Owner, addresses: Collection[str]) -> Resources:
-    """Return the resources of the stored state at some addresses, including the deposed objects.
+def resources_to_note(client: Verbs, owner: Owner, listed: MissingList) -> Resources:
+    """Return the resources of the stored state that are listed as missing or unread, including the deposed objects.
+
+    A Job lists the addresses that follow from the module's `moved` blocks, which the state may not have yet. An entry
+    is then matched by its ID. An unread address has no ID, so it may mean any resource.
 
     Raises:
         StateUnreadable: the state has become unreadable.
     """
-    wanted = {address.partition(_DEPOSED)[0] for address in addresses}
     resources = stored_resources(client, owner)
+    by_id = listed.applied_to({address: one.id for address, one in resources.items()})
+    addresses = (*(entry.address for entry in listed.entries), *by_id, *listed.unread)
+    wanted = {address.partition(_DEPOSED)[0] for address in addresses}
+    if any(address not in resources and _DEPOSED not in address for address in listed.unread):
+        return resources
     return {address: one for address, one in resources.items() if address.partition(_DEPOSED)[0] in wanted}
 
 
