@@ -236,7 +236,9 @@ def was_copied(cluster: Object) -> bool:
     )
 
 
-def endpoint_input(obj: Object, cluster: Object, *, recorded: bool, copied: bool = False) -> EndpointInput:
+def endpoint_input(
+    obj: Object, cluster: Object, *, recorded: bool, copied: bool = False, may_own: bool = False
+) -> EndpointInput:
     """Decide the endpoint input of a cluster module.
 
     An endpoint that the module created is never passed back to it, even after Cluster API has copied it to the
@@ -245,9 +247,11 @@ def endpoint_input(obj: Object, cluster: Object, *, recorded: bool, copied: bool
     Args:
         recorded: whether the object has durable or applied inputs, which means that an apply was started before.
         copied: whether the Cluster's endpoint was created by the module of an earlier TerraformCluster.
+        may_own: whether the module was applied without an endpoint, and its outputs do not show that it has none.
+            `kubectl replace` may then have removed the annotation.
     """
     source = annotations_of(obj).get(keys.ENDPOINT_SOURCE, "")
-    if source == "module":
+    if source == "module" or (may_own and not source):
         return EndpointInput(None)
     if copied:
         return EndpointInput(None, "module")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from dataclasses import replace
 from functools import partial
 
 import msgspec
@@ -19,6 +20,7 @@ from captf_controllers.api.cluster import (
 from captf_controllers.api.kinds import TERRAFORM_CLUSTER
 from captf_controllers.contract.inputs import valid_endpoint
 from captf_controllers.contract.outputs import ClusterOutputs, OutputsResult
+from captf_controllers.inputs.build import InputsRequest
 from captf_controllers.json_paths import at
 from captf_controllers.observe.evidence import Evidence
 from captf_controllers.reconcile.results import Results
@@ -50,6 +52,12 @@ class ClusterAdapter(Adapter):
             source = results.annotation(keys.ENDPOINT_SOURCE)
             found.append(_endpoint_available(spec, results.owners.cluster or {}, output, source))
         return {condition.type: condition for condition in found}
+
+    def complete_inputs(self, scope: Scope, request: InputsRequest) -> InputsRequest:
+        outputs = scope.outputs.mapped
+        is_known = outputs is not None and outputs.satisfies_contract
+        may_own = scope.provisioned and not is_known and _was_applied_without_endpoint(scope)
+        return replace(request, may_own_endpoint=may_own)
 
     def publication(self, scope: Scope, outputs: OutputsResult, *, new_serial: bool) -> Publication:
         cluster = outputs.cluster
@@ -92,17 +100,22 @@ def _endpoint_publication(evidence: Evidence, endpoint: Endpoint | None) -> Publ
     result, source = Publication(), evidence.annotation(keys.ENDPOINT_SOURCE)
     present = narrow(evidence.spec, TerraformClusterSpec).control_plane_endpoint
     missing = present is None or not present.complete
-    if endpoint is None or source == "user" or not (missing or (not source and present == endpoint)):
+    if endpoint is None or source == "user":
         return result
     if not source:
-        rendered = evidence.ledger.applied.tfvars() if evidence.ledger.applied is not None else None
-        if rendered is None or rendered.get("control_plane_endpoint") is not None:
+        if not _was_applied_without_endpoint(evidence):
             return result
         result.annotations[keys.ENDPOINT_SOURCE] = "module"
     if missing:
         result.spec_fields["controlPlaneEndpoint"] = {"host": endpoint.host, "port": endpoint.port}
         result.spec = msgspec.structs.replace(evidence.spec, control_plane_endpoint=endpoint)
     return result
+
+
+def _was_applied_without_endpoint(evidence: Evidence) -> bool:
+    applied = evidence.ledger.applied
+    rendered = applied.tfvars() if applied is not None else None
+    return rendered is not None and rendered.get("control_plane_endpoint") is None
 
 
 def _endpoint_available(

@@ -76,6 +76,23 @@ def test_replacing_the_object_by_its_first_manifest_keeps_the_modules_endpoint(
     assert len(harness.jobs("prod", op="apply")) == 1, "the module's own endpoint is no new input"
 
 
+@pytest.mark.parametrize("output", [OWN, "no endpoint"], ids=["changed", "invalid"])
+def test_replaced_object_gets_no_endpoint_as_input_while_the_output_differs(
+    harness: Harness, output: object
+) -> None:
+    """The module would treat that endpoint as a user's, and remove its own."""
+    harness.add(CLUSTER_KIND, "prod")
+    apply_with(harness, CLUSTER_KIND, "prod")
+    sample_with(harness, CLUSTER_KIND, "prod", control_plane_endpoint=output)
+    harness.patch(CLUSTER_KIND, "prod", {"metadata": {"annotations": {SOURCE: None}}})
+    harness.settle(CLUSTER_KIND, "prod")
+    assert len(harness.jobs("prod", op="apply")) == 1
+
+    made = sample_with(harness, CLUSTER_KIND, "prod")
+    assert (endpoint_of(made), annotations_of(made)[SOURCE]) == (ENDPOINT, "module")
+    assert len(harness.jobs("prod", op="apply")) == 1
+
+
 @pytest.mark.parametrize(("writer", "source"), [("manager", "module"), ("kubectl", "user")])
 @pytest.mark.real_apiserver
 def test_new_object_distinguishes_a_module_endpoint_from_a_user_endpoint(
