@@ -93,7 +93,8 @@ def after_job(client: Verbs, cache: CacheReader, logger: Logger, evidence: Evide
     try:
         _ask(client, others, report.untested, job.job.created, evidence.now)
         unused = set(report.untested).difference(to_find, report.providers)
-        if unused and job.op not in (*BACKGROUND, "destroy") and UNKNOWN_PROVIDER not in to_find:
+        is_creating = job.op not in (*BACKGROUND, "destroy")
+        if unused and is_creating and UNKNOWN_PROVIDER not in to_find and not _followed_a_test(evidence, job):
             store_tested(
                 client, cluster, request.source, dict.fromkeys(unused, (request.salt, report.credentials))
             )
@@ -104,6 +105,14 @@ def after_job(client: Verbs, cache: CacheReader, logger: Logger, evidence: Evide
 def has_test_passed(cache: CacheReader, evidence: Evidence, job: FinishedJob) -> bool:
     """Return whether the cluster has tested other credentials since a Job was created."""
     return job.job.uses.accepted not in ("", tested_version(cache, cluster_of(evidence)))
+
+
+def _followed_a_test(evidence: Evidence, job: FinishedJob) -> bool:
+    """Return whether the tested credentials changed between the operation's last two failures.
+
+    The credentials may differ in every pod, as from a webhook. If each Job stored its own, no backoff would last.
+    """
+    return len({used.accepted for used in evidence.jobs.failures(job.op).used[:2]}) > 1
 
 
 def _needs_test(op: str, report: VerificationReport) -> bool:

@@ -273,3 +273,13 @@ def test_new_provider_of_an_apply_counts_as_tested_if_no_object_has_its_resource
     after(cluster, reporting(cluster, op, providers=own))
     assert stored(cluster) == ({"vms": NEW} if is_tested else {})
     assert (tested_credentials.tested_version(cluster.api, cluster.owner) != UNTOUCHED) is is_tested
+
+
+@pytest.mark.parametrize("has_followed_a_test", [True, False])
+def test_credentials_that_differ_in_every_pod_do_not_end_every_backoff(
+    cluster: Cluster, has_followed_a_test: bool
+) -> None:
+    job = reporting(cluster, "apply")
+    before = "earlier" if has_followed_a_test else job.job.uses.accepted
+    after(cluster, job, stopped("apply", 30, accepted=before))
+    assert stored(cluster) == ({} if has_followed_a_test else {"vms": NEW})
