@@ -166,7 +166,9 @@ def test_pool_without_machines_fails_if_a_new_token_would_stop_it(
 
 @pytest.mark.slow
 @pytest.mark.long
-def test_destroy_is_repeated_after_it_has_missed_a_resource(tmp_path: Path) -> None:
+def test_destroy_is_repeated_after_it_has_missed_a_resource(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
     platform = hypervisor.Hypervisor(tmp_path / "vms")
     hypervisor.write_mirror(tmp_path / "mirror")
     hypervisor.write_runtime_without_tls(tmp_path / "terraform", find_runtime())
@@ -177,6 +179,7 @@ def test_destroy_is_repeated_after_it_has_missed_a_resource(tmp_path: Path) -> N
         running.apply("cluster", {"hypervisor": str(platform.folder)}, "", control_plane=False)
         platform.delete(min(platform.vms()))
     assert platform.vms() == {}
+    assert "The destroy is repeated once that has lasted for three minutes." in capsys.readouterr().out
 
 
 @pytest.mark.slow
