@@ -187,7 +187,7 @@ def test_member_of_a_blocked_and_reverted_change_is_released(pool: MemberPool) -
     pool.harness.advance(1)
     plan = {"hash": "p2:" + "1" * 64, "create": 3, "missing": 2}
     job = pool.harness.running_job(NAME, op="apply")
-    verification = {"missing": 2, "blocked": True}
+    verification = {"stop": "settings"}
     pool.harness.finish_job(job, "blocked", plan=plan, steps=("init", "plan"), verification=verification)
     pool.settle()
     pool.harness.finish_job(pool.harness.running_job(NAME, op="refresh"))

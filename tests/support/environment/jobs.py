@@ -23,6 +23,7 @@ from captf_controllers.runner.protocol.result import (
     Step,
     send_result,
 )
+from captf_controllers.runner.protocol.verification import VerificationReport
 from captf_controllers.runner.report.attachments import RESULT_KEY
 from captf_controllers.runner.report.document import Failure
 from captf_runtime.client.errors import AlreadyExists, Forbidden
@@ -304,6 +305,8 @@ class JobActions(StateActions):
 def _result(op: str, outcome: Outcome, steps: Sequence[str], **fields: Any) -> Result:
     succeeded = outcome == "succeeded"
     ran = [Step(op if step == "apply" else step, 0 if succeeded else 1, 0.5) for step in steps]
+    if isinstance(report := fields.get("verification"), Mapping):
+        fields["verification"] = VerificationReport(**report)  # The manager would ignore an unknown field.
     return Result("1.11.4", ran, **{"changes": Changes(add=1) if succeeded else None, **fields})
 
 
