@@ -11,7 +11,7 @@ from tests.support.fake_runtime import RunnerResult
 from tests.system.managed_image import ManagedImage
 from tests.system.places import SERVERS, Places, write_mirror
 
-from captf_controllers.runner.redaction import credentials_directory
+from captf_controllers.runner.mounts import credentials_directory
 
 A, B = (f'module.role.local_file.server["{name}"]' for name in "ab")
 KUBECONFIG = 'resource "local_file" "kubeconfig" {\n  filename = "kubeconfig"\n  content = "x"\n}'

@@ -14,7 +14,7 @@ from tests.system.tenant import Tenant
 from captf_controllers.api import labels
 from captf_controllers.localenv import manifests
 from captf_controllers.localenv.environment import MODULES
-from captf_controllers.runner.redaction import credentials_directory
+from captf_controllers.runner.mounts import credentials_directory
 from captf_runtime.objects import SECRET
 from captf_runtime.testing.programs import require
 

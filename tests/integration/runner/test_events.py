@@ -13,7 +13,7 @@ from tests.support.job_requests import word
 from tests.support.modules import write_files
 from tests.support.runner_pod import Pod
 
-from captf_controllers.runner.redaction import credentials_directory
+from captf_controllers.runner.mounts import credentials_directory
 from captf_runtime.objects import EVENTS_V1, Object
 from captf_runtime.testing.faults import Match, forbidden, latency
 

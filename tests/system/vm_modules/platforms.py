@@ -19,7 +19,7 @@ from tests.system.hypervisor import write_provider, write_runtime_without_tls
 from tests.system.module_image import EXAMPLES, ModuleImage
 
 from captf_controllers.localenv.environment import find_runtime
-from captf_controllers.runner.redaction import credentials_directory
+from captf_controllers.runner.mounts import credentials_directory
 
 SCHEMAS = yaml.safe_load(Path(__file__).with_name("schemas.yaml").read_text())
 

@@ -17,10 +17,10 @@ from captf_controllers.runner.missing.verification import (
     installed_providers,
     read_verification,
 )
+from captf_controllers.runner.mounts import credentials_directory
 from captf_controllers.runner.plan.summary import Plan
 from captf_controllers.runner.protocol.result import EMPTY_PLAN_HASH
 from captf_controllers.runner.protocol.verification import OTHER_PROVIDERS, REQUEST_FILE, VerificationReport
-from captf_controllers.runner.redaction import credentials_directory
 
 NEW = ("other", credentials("new").fingerprint("other"))
 

@@ -14,6 +14,7 @@ from typing import NamedTuple
 
 from captf_controllers.json_paths import json_object
 from captf_controllers.runner.errors import PrepareError
+from captf_controllers.runner.mounts import credentials_directory, pod_root, volumes_directory
 from captf_controllers.runner.plan.ended_vms import Keep
 from captf_controllers.runner.plan.provider_table import WITHOUT_ACCOUNT
 from captf_controllers.runner.protocol.verification import (
@@ -22,7 +23,6 @@ from captf_controllers.runner.protocol.verification import (
     VerificationReport,
     VerificationRequest,
 )
-from captf_controllers.runner.redaction import credentials_directory
 
 _LOCKED_PROVIDER = re.compile(r'^provider "[^"/]*/([^"]+)"', re.MULTILINE)
 
@@ -97,15 +97,15 @@ def read_verification(root: Path, config: Path, environ: Mapping[str, str]) -> V
     try:
         fields = json_object(path.read_bytes())
         files = _mounted_files(credentials_directory(config), "*")
-        volumes = _mounted_files(config.absolute().parent / "volumes", "*/*")
+        volumes = _mounted_files(volumes_directory(config), "*/*")
     except OSError as error:
         raise PrepareError(f"{error.filename} cannot be read: {error.strerror}") from None
     if fields is None or fields.keys() - VerificationRequest.__annotations__.keys():
         raise PrepareError(f"{REQUEST_FILE} is not a request of this release")
     request = VerificationRequest(**fields)
     # If the pod is a local process, each path in its environment begins with a folder that is new for every pod.
-    pod_root = str(config.absolute().parent.parent).rstrip("/")
-    environ = {name: value.replace(pod_root, "") for name, value in environ.items()}
+    prefix = str(pod_root(config)).rstrip("/")
+    environ = {name: value.replace(prefix, "") for name, value in environ.items()}
     return Verification.of(request, PodCredentials(files, environ, request.variables, volumes))
 
 
