@@ -8,6 +8,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 import pytest
+from tests.integration.cli.machines import add_joined
 from tests.support import state_secrets
 from tests.support.command_line import CommandLine, CommandResult
 from tests.support.deletion_preview import CREATED, assert_preview_came_true, workload_objects
@@ -293,6 +294,21 @@ def test_preview_says_whether_a_machine_is_replaced(site: Site, owner: str, sent
     site.harness.client.patch(MACHINE, "web", {"metadata": {"ownerReferences": [reference]}}, TEAM)
 
     assert sentence in site.delete("machine web --dry-run").text
+
+
+def test_preview_warns_about_the_only_copy_of_etcd(site: Site) -> None:
+    add_joined(site.harness, "first", control_plane=True)
+    reference = {"apiVersion": MACHINE.api_version, "kind": "ControlPlane", "name": "prod", "uid": "1"}
+    site.harness.client.patch(MACHINE, "first", {"metadata": {"ownerReferences": [reference]}}, TEAM)
+
+    alone = site.delete("machine first --dry-run").text
+    add_joined(site.harness, "second", control_plane=True)
+    with_another = site.delete("machine first --dry-run").text
+
+    assert "TerraformMachine first: it may have the only copy of etcd" in alone
+    assert "The Machine will not be replaced." in alone
+    assert "etcd" not in with_another
+    assert "The Machine will be replaced" in with_another
 
 
 # The request

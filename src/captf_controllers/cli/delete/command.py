@@ -77,6 +77,10 @@ def delete(
 def _read_preview(connection: Connection, selection: Selection) -> Preview:
     client, owner = connection.client, selection.owner
     effects = _read_effects(connection, selection)
+    replaced_by = _replacement(selection)
+    if _is_only_control_plane_machine(connection, selection):
+        effects = tuple(map(_with_warning_about_etcd, effects))
+        replaced_by = ""
     holds = (
         selection.find_pause(client, owner),
         stopped_manager(connection),
@@ -89,7 +93,7 @@ def _read_preview(connection: Connection, selection: Selection) -> Preview:
         uid=uid_of(owner),
         deleting_since=deletion_timestamp_of(owner),
         objects=effects,
-        replaced_by=_replacement(connection, selection),
+        replaced_by=replaced_by,
         denied="" if is_deleting(owner) else _denial(connection, selection),
         holds=tuple(filter(None, holds)),
         workload=read_workload(client, owner) if selection.is_cluster else None,
@@ -114,15 +118,27 @@ def _shared_instance(client: Client, selection: Selection, effects: Sequence[Eff
     return shared_instance_message(others) if others else ""
 
 
-def _replacement(connection: Connection, selection: Selection) -> str | None:
+def _replacement(selection: Selection) -> str | None:
     # The Machine of a scale-down or a rollout looks like one that a user has deleted.
     if selection.is_cluster or is_deleting(selection.owner):
         return None
-    if selection.kind == MACHINE and CONTROL_PLANE in labels_of(selection.owner):
-        for obj in selection.read_objects(connection.client):
-            if is_only_control_plane_machine(Inspection(connection, obj)):
-                return ""
     return replacement_of(selection.owner)
+
+
+def _is_only_control_plane_machine(connection: Connection, selection: Selection) -> bool:
+    """The webhook denies fewer deletions. For example, it counts another Machine whose etcd member has failed."""
+    owner = selection.owner
+    if selection.kind != MACHINE or CONTROL_PLANE not in labels_of(owner) or is_deleting(owner):
+        return False
+    objects = selection.read_objects(connection.client)
+    return any(is_only_control_plane_machine(Inspection(connection, obj)) for obj in objects)
+
+
+def _with_warning_about_etcd(effect: Effect) -> Effect:
+    if effect.action != "destroy":
+        return effect
+    warning = "it may have the only copy of etcd. The destroy would then erase all objects of the cluster."
+    return msgspec.structs.replace(effect, warning=warning)
 
 
 def _denial(connection: Connection, selection: Selection) -> str:

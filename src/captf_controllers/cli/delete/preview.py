@@ -15,6 +15,7 @@ from captf_controllers.api import names
 from captf_controllers.api.kinds import CLUSTER, OWNER_KINDS, TERRAFORM_CLUSTER
 from captf_controllers.api.workspace import DeletionPolicy
 from captf_controllers.capi.health_checks import has_data_disks
+from captf_controllers.capi.vms_class import is_topology_owned
 from captf_controllers.cli.delete.selection import Selection
 from captf_controllers.cli.delete.stored import Stored
 from captf_controllers.cli.delete.workload import Workload
@@ -29,7 +30,7 @@ from captf_controllers.observe.evidence import Evidence
 from captf_controllers.state.descriptions import Resources
 from captf_controllers.state.missing import missing_in
 from captf_controllers.text import join_limited
-from captf_runtime.objects import Object, is_deleting, labels_of, owner_references
+from captf_runtime.objects import Object, is_deleting, owner_references
 
 #: With "none", the object has no resources of its own.
 Action = Literal["destroy", "retain", "abandon", "none"]
@@ -40,7 +41,6 @@ _ACTIONS: Final[dict[str, Action]] = {
     "no-state": "none",
     "released": "none",
 }
-_TOPOLOGY_OWNED: Final = "topology.cluster.x-k8s.io/owned"
 
 
 class Resource(msgspec.Struct, frozen=True, rename="camel"):
@@ -60,7 +60,7 @@ class Effect(msgspec.Struct, frozen=True, rename="camel"):
         complete: False if the state is unreadable, or may not list every resource.
         data_disks: the machine, pool or members that have data disks.
         hold: why the deletion will wait for a person, or "".
-        warning: a running Job or an existing problem, which may delay the deletion.
+        warning: the possible loss of etcd, or else a running Job or a problem that may delay the deletion.
     """
 
     kind: str
@@ -151,8 +151,7 @@ def is_same_deletion(shown: Iterable[Effect], current: Iterable[Effect]) -> bool
 def replacement_of(owner: Object) -> str:
     """Return the object that replaces a deleted Machine or MachinePool, such as `MachineSet workers-x7k2p`, or ""."""
     if owner["kind"] == "MachinePool":
-        is_in_topology = _TOPOLOGY_OWNED in labels_of(owner)
-        return f"the topology of Cluster {owner['spec']['clusterName']}" if is_in_topology else ""
+        return f"the topology of Cluster {owner['spec']['clusterName']}" if is_topology_owned(owner) else ""
     # A Cluster owns the Machines that nothing else owns, and does not replace them.
     return next((f"{one.kind} {one.name}" for one in owner_references(owner) if one.kind != CLUSTER.kind), "")
 
