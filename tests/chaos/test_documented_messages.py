@@ -275,3 +275,13 @@ def test_moved_vm_is_deleted_in_the_order_that_why_prints(captf: CommandLine) ->
     actions.confirm_destroy(fleet.env, M1, allow_missing=True)
     fleet.wait_until_destroyed(M1, within=JOB_SECONDS + 5)
     assert "module.role.server.main" in not_found_events(fleet)[-1]
+
+
+def test_captf_delete_follows_the_wait_for_a_missing_vm_and_reports_it(captf: CommandLine) -> None:
+    fleet = Fleet(captf.harness, PLAIN_VMS)
+    actions.delete_by_hand(fleet.env, M1, "server")
+    fleet.delete_machine(M1)
+    result = captf.run("delete", "machine", M1.name, between=lambda _: fleet.run(10))
+    assert result.code == 0, result.text
+    assert "tfm/m1 waiting: " in result.text
+    assert "m1: its Jobs did not find these\n    module.role.server.main" in result.text
