@@ -6,7 +6,7 @@ from collections.abc import Callable
 from functools import partial
 
 import pytest
-from tests.chaos import actions, machine_pool
+from tests.chaos import actions, machine_pool, simulated_module
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import POOL_REF, ObjectRef, address_of
 from tests.chaos.fleet import CONFIRM_SECONDS, JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, WITH_DATA, Fleet
@@ -20,9 +20,10 @@ from tests.chaos.fleet_faults import (
     restore_management_cluster,
 )
 from tests.chaos.hidden_vms import hide_running_member, migrate_offline
-from tests.chaos.host_events import rename
+from tests.chaos.host_events import rename, servers
 from tests.chaos.invariants import conditions_of
 from tests.chaos.simulated_runner import Effect
+from tests.support.pool_machines import pool_outputs
 
 from captf_controllers.api import annotations as keys
 from captf_controllers.api.kinds import MACHINE
@@ -332,6 +333,22 @@ def test_missing_member_with_data_disks_stays_and_the_pool_scales(
     fleet.wait_until_destroyed(other, within=300)
     assert (ref in fleet.members, env.cloud.tracked(ref)) == (True, resources)
     assert f"noop:///{ref.name}" in env.get(*POOL_REF)["spec"]["providerIDList"]
+
+
+def test_pending_member_is_provisioned_while_the_checks_fail_for_another_one(
+    fleet: Fleet, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Cluster API would not copy its provider ID, and a health check would delete its Machine for having no Node."""
+    env, members = fleet.env, fleet.members
+    env.cloud.migrated.update(servers(fleet, members[0]))
+    check(fleet, POOL_REF)
+    with monkeypatch.context() as patch:
+        patch.setattr(simulated_module, "pool_outputs", partial(pool_outputs, state="pending"))
+        machine_pool.scale(env, 3)
+        fleet.wait_for("the server is created", lambda: len(servers(fleet, POOL_REF)) == 3, 300)
+    check(fleet, POOL_REF)
+    (added,) = {*fleet.members} - {*members}
+    assert env.object_of(added)["status"].get("initialization") == {"provisioned": True}
 
 
 def fail_a_check(fleet: Fleet) -> None:

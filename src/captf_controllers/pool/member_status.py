@@ -214,7 +214,9 @@ def _waiting_for_destroy(view: MemberView) -> str:
 def desired_status(view: MemberView) -> Object:
     """Return the status of a TerraformMachinePoolMachine."""
     before, instance = view.status, view.instance
-    provisioned = before.initialization is not None or (instance is not None and instance.state != "pending")
+    # While a resource is missing, the checks may store no outputs, so that an instance would stay pending.
+    has_started = instance is not None and (instance.state != "pending" or bool(view.pool.missing))
+    provisioned = before.initialization is not None or has_started
     if instance is None and view.spec.provider_id and view.pool.may_miss_resources(view.name):
         provisioned = True  # A move or a restore has dropped the status after a check missed the instance.
     conditions = Conditions.of(before.conditions)
