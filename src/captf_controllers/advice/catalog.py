@@ -165,7 +165,7 @@ CATALOG: Final[dict[tuple[str, str], Advice]] = {
     **{(reason, cause): advice for reason in JOB_FAILURES for cause, advice in _MISSING_WAITS.items()},
     (reasons.APPLY_FAILED, causes.MAY_BE_IN_USE): Advice(
         do.LIST_RESOURCES,
-        title="the apply waits for a missing resource of a Machine that may be in use",
+        title="the apply cannot find a resource of a Machine that may be in use",
         ends="a Job finds the resource, or you delete the Machine",
     ),
     (reasons.INSTANCE_DEGRADED, causes.AWAITING_REPLACEMENT): Advice(

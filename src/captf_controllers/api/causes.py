@@ -42,8 +42,8 @@ MOVED: Final = "Moved"
 #: A resource has another name, and nothing shows whether it is still the object's own.
 RENAMED: Final = "Renamed"
 #: The causes for which the table of `missing.release` says Wait, those for which it says Ask, and both.
-ENDS_BY_ITSELF: Final = frozenset({AWAITING_TEST, AWAITING_RELEASE, AWAITING_REPLACEMENT, MAY_BE_IN_USE})
-ASKS_PERSON: Final = frozenset({RESOURCES_MISSING, MOVED, RENAMED})
+ENDS_BY_ITSELF: Final = frozenset({AWAITING_TEST, AWAITING_RELEASE, AWAITING_REPLACEMENT})
+ASKS_PERSON: Final = frozenset({MAY_BE_IN_USE, RESOURCES_MISSING, MOVED, RENAMED})
 OF_MISSING: Final = ENDS_BY_ITSELF | ASKS_PERSON
 
 # A failed destroy

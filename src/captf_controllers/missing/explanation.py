@@ -26,15 +26,17 @@ _FAILURES_DURING_TEST: Final = 3
 _MAX_NAME_BYTES: Final = 200
 
 _MAY_HAVE_MOVED: Final = "so the VM may run on another host"
+_IN_USE: Final = "No apply creates {name} again, because its Machine may be in use"
 _DELETED: Final = "{name} counts as deleted"
 #: The cause and the text of each row. `time` stands for `Verdict.time`.
 _ROWS: Final[Mapping[Row, tuple[str, str]]] = {
     Row.ALLOWED: (causes.AWAITING_RELEASE, f"{_DELETED}, because you have set allow-missing"),
-    Row.IN_USE: (
+    Row.STILL_IN_USE: (
         causes.MAY_BE_IN_USE,
-        "No apply creates {name} again, because its Machine may be in use. If the VM was deleted, delete the "
-        "Machine. If another resource was deleted, remove it with captf state rm",
+        f"{_IN_USE}. If the VM was deleted, delete the Machine. If another resource was deleted, remove it with "
+        "captf state rm",
     ),
+    Row.IN_USE: (causes.AWAITING_RELEASE, f"{_IN_USE}. If it is still missing at {{time}}, CAPTF asks you"),
     Row.EARLIER_RELEASE: (
         causes.MOVED,
         "An earlier release has recorded that {name} may be on another host or in another account",

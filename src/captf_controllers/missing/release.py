@@ -25,6 +25,7 @@ class Row(Enum):
     """The rows of the table in their order, each with its action and the words "The missing resource …"."""
 
     ALLOWED = "Release", "is covered by allow-missing or an approved plan"
+    STILL_IN_USE = "Ask", "matches the next row, and was first missed ten minutes ago or more"
     IN_USE = "Wait", "would be created again for a Machine that may be in use, unless it holds nothing"
     EARLIER_RELEASE = "Ask", "may be on another host or in another account, according to CAPTF 0.12 or older"
     UNCONFIRMED = "Ask", "is not confirmed"
@@ -102,7 +103,8 @@ def decide(entry: Entry, facts: Facts, now: datetime) -> Verdict:
     if facts.is_allowed:
         return Verdict(Row.ALLOWED)
     if facts.is_in_use and not entry.holds_nothing:
-        return Verdict(Row.IN_USE)
+        deadline = (since or now) + TEN_MINUTES
+        return Verdict(Row.IN_USE, deadline) if now < deadline else Verdict(Row.STILL_IN_USE)
     if row := _question(entry, facts, since or now):
         return Verdict(row)
     if since is None:

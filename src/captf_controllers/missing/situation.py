@@ -110,7 +110,7 @@ class Situation:
 
     def _facts(self, entry: Entry, op: str, in_use: frozenset[str]) -> Facts:
         evidence, is_destroy = self.evidence, op == "destroy"
-        is_in_use = entry.machine in in_use
+        is_in_use = bool(in_use) if entry.machine == ANY_MEMBER else entry.machine in in_use
         is_group = evidence.kind == TERRAFORM_MACHINE_POOL and not has_members(evidence)
         own_values = evidence.ledger.verified or VerifiedValues(group=self.cluster_group)
         return Facts(

@@ -163,7 +163,8 @@ def all_facts() -> st.SearchStrategy[Situation]:
         failed_creations=st.sampled_from(((), ("module.role.aws_instance.node",))),
         failed_destroy=st.none() | failures,
         resources_missing=st.booleans(),
-        missing=st.none() | st.builds(Explanation, st.sampled_from(sorted(causes.ASKS_PERSON))),
+        missing=st.none()
+        | st.builds(Explanation, st.sampled_from(sorted(causes.ASKS_PERSON - {causes.MAY_BE_IN_USE}))),
         destroy_backoff=st.just(0.0) | st.floats(0.001, 600),
         next_attempt=st.sampled_from(("", "2026-09-25T12:01:00Z")),
     ).map(make_consistent)

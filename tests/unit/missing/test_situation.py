@@ -72,6 +72,12 @@ def test_each_member_is_judged_by_its_own_node(cluster: Cluster) -> None:
     assert rows(situation) == rows(situation, "apply") == [Row.DELETED, Row.ALIVE, Row.NO_MACHINE, Row.ALIVE]
 
 
+def test_vm_that_names_no_member_is_not_created_again_while_any_member_is_in_use(cluster: Cluster) -> None:
+    cluster.add_member(MEMBER, 900)
+    situation = situation_of(cluster, cluster.add_pool(), vm_entry(machine=ANY_MEMBER))
+    assert (rows(situation, "apply"), rows(situation, "apply", MEMBER)) == ([Row.DELETED], [Row.IN_USE])
+
+
 @pytest.mark.parametrize(("has_machines", "names"), [(True, [MEMBER]), (False, [])])
 def test_pool_has_only_the_machines_of_its_members(
     cluster: Cluster, has_machines: bool, names: list[str]
