@@ -119,6 +119,15 @@ def test_restore_keeps_the_entry_of_a_missing_vm(pod: Pod, id_in_backup: str, is
     assert pushed | {"outputs": {}} == backup
 
 
+def test_restore_changes_nothing_if_the_request_for_the_current_state_fails(pod: Pod) -> None:
+    pod.put(BASE, state(9))
+    # The first list opens the state.
+    pod.server.faults.add(Match(verb="list", resource="secrets"), forbidden(), after=1, times=1)
+    ran = pod.restore(STATE)
+    assert (ran.exit, pod.called()) == (1, ["version", "init"])
+    assert ran.error["tail"].startswith("the current state could not be read, so nothing was restored: ")
+
+
 QUOTA = "exceeded quota: team, requested: secrets=1"
 WEBHOOK = 'admission webhook "cost-center" denied the request'
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from http import HTTPStatus
 from pathlib import Path
 
 from captf_controllers.json_paths import json_object
@@ -10,6 +11,7 @@ from captf_controllers.runner.missing.states import before_restore, list_in
 from captf_controllers.runner.operations.commands import Run
 from captf_controllers.runner.plan.resource_types import is_data_source
 from captf_controllers.runner.plan.summary import Number, PlanError, canonical
+from captf_controllers.runner.report.document import Failure
 from captf_controllers.runner.service_account import ApiError
 from captf_controllers.runner.state.registries import with_image_registries
 from captf_controllers.runner.terraform.lines import Capture
@@ -32,9 +34,15 @@ def restore(run: Run) -> None:
 
 
 def _with_current_entries(run: Run, backup: bytes) -> bytes:
-    """Add the missing resources of the stored state to a backup. An unreadable state has none."""
-    with suppress(ApiError, PlanError):
+    """Add the missing resources of the stored state to a backup. A lost or damaged state has none."""
+    try:
         current = list_in(run.backend.read_replaced())
+    except ApiError as error:
+        if error.status == HTTPStatus.PRECONDITION_FAILED:
+            return backup
+        text = f"the current state could not be read, so nothing was restored: {error}"
+        raise Failure("step", run.runtime.current, text) from None
+    with suppress(PlanError):
         if current.entries and (restored := before_restore(json_object(backup, Number) or {}, current)):
             return encoded(canonical(restored))
     return backup
