@@ -135,7 +135,7 @@ def _judge_change(findings: Findings, listed: MissingList, *, is_destroy: bool) 
     if blocking := [one for one in unreleased if one.machine not in left_out]:
         offers_plan = not is_destroy and _may_offer_plan(findings, blocking, remaining)
         return replace(judgement, stop=_stop(findings, blocking)._replace(offers_plan=offers_plan))
-    if not request.allow_missing and (stopped := _stop_for_unread(findings, judgement)):
+    if is_destroy and not request.allow_missing and (stopped := _stop_for_unread(findings, judgement)):
         return stopped
     if spared := frozenset(one.address for one in remaining if _must_be_spared(findings, one)):
         listed = listed._replace(entries=tuple(one for one in listed.entries if one.address not in spared))
@@ -200,9 +200,11 @@ def _must_be_spared(findings: Findings, entry: Entry) -> bool:
     """
     if entry.is_renamed:
         return True
-    if entry.address in findings.refreshed.unread:
-        return entry.is_vm or entry.machine not in findings.ready
-    return findings.refreshed.has_failed
+    if not findings.refreshed.has_failed:
+        return False
+    return (
+        entry.address not in findings.refreshed.unread or entry.is_vm or entry.machine not in findings.ready
+    )
 
 
 def _runs_ready_node(findings: Findings, entry: Entry) -> bool:
@@ -256,7 +258,7 @@ def _report(findings: Findings, judgement: Judgement) -> VerificationReport:
         knows_providers=True,
         stop=judgement.stop.cause if judgement.stop else None,
         has_new_miss=not confirmed <= confirmed_before,
-        has_unread=bool(refreshed.unread),
+        has_unread=refreshed.has_failed and bool(refreshed.unread),
         has_found_resources=bool(findings.found) and not (findings.unconfirmed or refreshed.unread),
         is_complete=not (refreshed.has_failed or has_doubt or unlisted),
     )
