@@ -25,7 +25,11 @@ class Row(Enum):
     """The rows of the table in their order, each with its action and the words "The missing resource …"."""
 
     ALLOWED = "Release", "is covered by allow-missing or an approved plan"
-    STILL_IN_USE = "Ask", "matches the next row, and was first missed ten minutes ago or more"
+    STILL_IN_USE = (
+        "Ask",
+        "would be created again for a Machine that may be in use, holds something, "
+        "and was first missed at least ten minutes ago",
+    )
     IN_USE = "Wait", "would be created again for a Machine that may be in use, unless it holds nothing"
     EARLIER_RELEASE = "Ask", "may be on another host or in another account, according to CAPTF 0.12 or older"
     UNCONFIRMED = "Ask", "is not confirmed"
