@@ -13,6 +13,8 @@ pytest.register_assert_rewrite(
     "tests.chaos.stateful_machines",
     "tests.e2e.log_problems",
     "tests.e2e.plain_vms",
+    "tests.e2e.upgrade_case",
+    "tests.e2e.upgrade_vm_cases",
     "tests.integration.cli.retained_states",
     "tests.integration.cli.state_edits",
     "tests.libvirt.shipped_modules",
