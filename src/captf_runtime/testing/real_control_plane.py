@@ -154,6 +154,10 @@ class RealControlPlane:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        for part in self._parts:
+            # A client sees only a lost connection, and the log is about to be removed.
+            if error is not None and part.process.poll() is not None:
+                error.add_note(f"A component has exited with status {part.process.returncode}. {part.tail()}")
         self.close()
 
     def close(self) -> None:
