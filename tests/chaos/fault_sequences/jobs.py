@@ -25,8 +25,9 @@ NOW = datetime(2026, 1, 1, tzinfo=UTC)
 #: The machine whose resources have the faults, and a member of the same pool that has none.
 OWN, OTHER = "workers-bbbbb", "workers-ccccc"
 _PROVIDER = "example/hv"
-#: The runner only copies an entry's time, so its judgements are cached with these two in its place.
-_EARLIER, _THIS_JOB = "earlier", "this Job"
+#: The runner copies any valid time of an entry, so its judgements are cached with these two in its place.
+_EARLIER = format_time(NOW - timedelta(minutes=1))
+_THIS_JOB = format_time(NOW)
 
 
 def address_of(part: str, machine: str = OWN) -> str:
