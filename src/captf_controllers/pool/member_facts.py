@@ -86,7 +86,7 @@ class PoolFacts:
     missing_vms: Collection[str] = ()
     unreleased: Mapping[str, Verdict] = field(default_factory=dict)
     lost: Collection[str] = ()
-    published_ids: Collection[str] | None = None
+    published_ids: frozenset[str] | None = None
     uses_fallback_image: bool = False
     rollout_strategy: RolloutStrategy | None = None
     with_disks: MembersWithDisks = field(default_factory=MembersWithDisks)

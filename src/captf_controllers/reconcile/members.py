@@ -256,7 +256,7 @@ def _pool_facts(
         missing_vms={entry.machine for entry in missing.listed.entries if entry.is_vm},
         unreleased={name: verdict for name, verdict in missing.unreleased_members.items() if name in in_use},
         lost={entry.machine for entry in missing.lost if entry.is_vm},
-        published_ids=spec.provider_id_list,
+        published_ids=None if spec.provider_id_list is None else frozenset(spec.provider_id_list),
         uses_fallback_image=evidence.ledger.uses_fallback_image,
         rollout_strategy=spec.rollout_strategy,
         with_disks=MembersWithDisks.of(evidence.ledger) if has_members else MembersWithDisks(),
