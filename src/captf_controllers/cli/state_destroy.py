@@ -41,6 +41,7 @@ from captf_controllers.ledger.applied_values import find_applied_values
 from captf_controllers.ledger.marks import AFTER_RESTORE
 from captf_controllers.ledger.stored_inputs import RunInputs
 from captf_controllers.observe.holds import DIGEST_PREFIX
+from captf_controllers.observe.lookup import find
 from captf_controllers.observe.orphaned_states import is_unfinished_destroy
 from captf_controllers.state.backups import fetch_backup, list_backups
 from captf_controllers.state.missing import missing_in
@@ -49,7 +50,6 @@ from captf_controllers.state.reader import read_digest, read_state
 from captf_runtime.client import Client, Forbidden, NotFound
 from captf_runtime.objects import (
     SECRET,
-    Kind,
     Object,
     labels_of,
     uid_of,
@@ -128,7 +128,7 @@ def _preview(retained: Retained, state: State) -> Iterator[str]:
 
 def _object_of_interrupted_command(connection: Connection, target: Target) -> Object | None:
     """Return the object that an earlier command has created but not deleted, or None if no object has the name."""
-    obj = _find(connection.client, workload_kind(target.kind), target.name, connection.namespace)
+    obj = find(connection.client, workload_kind(target.kind), target.name, connection.namespace)
     if obj is None:
         return None
     if is_unfinished_destroy(obj):
@@ -193,9 +193,9 @@ def _credentials_problem(client: Client, namespace: str, inputs: RunInputs) -> s
     name = inputs.identity
     if inputs.identity_kind == SECRET.kind:
         candidates = (name, names.reference_copy(SECRET.kind, name))
-        exists = any(_find(client, SECRET, one, namespace) for one in candidates)
+        exists = any(find(client, SECRET, one, namespace) for one in candidates)
         return "" if exists else f"Secret {name} does not exist. Create it again"
-    identity = _find(client, TERRAFORM_CLUSTER_IDENTITY, name)
+    identity = find(client, TERRAFORM_CLUSTER_IDENTITY, name)
     title = f"{TERRAFORM_CLUSTER_IDENTITY.kind} {name}"
     if identity is None:
         return f"{title} does not exist. Create it again"
@@ -261,14 +261,7 @@ def _labels(client: Client, retained: Retained) -> dict[str, str]:
     if not retained.cluster:
         return {}
     found = {labels.CLUSTER_NAME: retained.cluster}
-    cluster = _find(client, CLUSTER, retained.cluster, retained.namespace)
+    cluster = find(client, CLUSTER, retained.cluster, retained.namespace)
     if watch_filter := labels_of(cluster or {}).get(labels.WATCH_FILTER):
         found[labels.WATCH_FILTER] = watch_filter
     return found
-
-
-def _find(client: Client, kind: Kind, name: str, namespace: str = "") -> Object | None:
-    try:
-        return client.get(kind, name, namespace) if names.is_valid_object_name(name) else None
-    except NotFound:
-        return None

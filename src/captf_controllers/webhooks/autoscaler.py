@@ -18,7 +18,8 @@ from captf_controllers.capi.owners import is_cluster_paused
 from captf_controllers.capi.vms_class import autoscaled_groups_with_disks, is_topology_owned
 from captf_controllers.json_paths import at, text_at
 from captf_controllers.observe.exemptions import is_exempt_for_data
-from captf_controllers.webhooks.deletion import cluster_name_of, find, is_overridden
+from captf_controllers.observe.lookup import find
+from captf_controllers.webhooks.deletion import cluster_name_of, is_overridden
 from captf_controllers.webhooks.policy import forbidden
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import Kind, Object, is_deleting, labels_of, name_of, namespace_of

@@ -30,8 +30,9 @@ from captf_controllers.api.kinds import (
     TERRAFORM_MACHINE_POOL_MACHINE,
 )
 from captf_controllers.api.labels import CLUSTER_NAME, CONTROL_PLANE, DEPLOYMENT_NAME
+from captf_controllers.observe.lookup import find
 from captf_controllers.webhooks.control_plane import check_only_control_plane_machine
-from captf_controllers.webhooks.deletion import GARBAGE_COLLECTOR, Deletion, cluster_name_of, find
+from captf_controllers.webhooks.deletion import GARBAGE_COLLECTOR, Deletion, cluster_name_of
 from captf_controllers.webhooks.orphaning import check_orphaning
 from captf_controllers.webhooks.protection import check_protection
 from captf_runtime.clock import SYSTEM_CLOCK

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from contextlib import suppress
 from dataclasses import dataclass
 
 import click
@@ -22,7 +21,8 @@ from captf_controllers.cli.connection import Connection
 from captf_controllers.cli.pasting import pasteable_text
 from captf_controllers.cli.target import Target
 from captf_controllers.json_paths import text_at
-from captf_runtime.client import Client, NotFound
+from captf_controllers.observe.lookup import find
+from captf_runtime.client import Client
 from captf_runtime.objects import Kind, Object, annotations_of, name_of, namespace_of, uid_of
 
 _KINDS = {kind.kind: kind for kind in OWNER_KINDS.values()}
@@ -64,7 +64,7 @@ class Selection:
 
     def read_owner(self, client: Client) -> Object | None:
         """Return the current version of the object, or None if it was deleted or created again."""
-        found = _find(client, self.kind, self.name, self.namespace)
+        found = find(client, self.kind, self.name, self.namespace)
         return found if found and uid_of(found) == uid_of(self.owner) else None
 
     def read_objects(self, client: Client) -> list[Object]:
@@ -74,7 +74,7 @@ class Selection:
             for kind in (TERRAFORM_MACHINE, TERRAFORM_MACHINE_POOL):
                 found += client.list(kind, self.namespace, label_selector=self.cluster_selector)
         if target := self.infrastructure:
-            own = _find(client, workload_kind(target.kind), target.name, self.namespace)
+            own = find(client, workload_kind(target.kind), target.name, self.namespace)
             found += [own] if own else []
         return found
 
@@ -83,7 +83,7 @@ class Selection:
         if keys.PAUSED in annotations_of(owner):
             return f"{self.kind.kind} {self.name} has the annotation {keys.PAUSED}"
         name = self.name if self.is_cluster else text_at(owner, "spec", "clusterName")
-        cluster = owner if self.is_cluster else _find(client, CLUSTER, name, self.namespace)
+        cluster = owner if self.is_cluster else find(client, CLUSTER, name, self.namespace)
         return f"Cluster {name} has spec.paused: true" if is_cluster_paused(cluster) else ""
 
 
@@ -94,7 +94,7 @@ def select(connection: Connection, target: Target) -> Selection:
         click.ClickException: the object does not exist, or belongs to another infrastructure provider.
     """
     kind = _KINDS[target.kind]
-    owner = _find(connection.client, kind, target.name, connection.namespace)
+    owner = find(connection.client, kind, target.name, connection.namespace)
     if owner is None:
         left = connection.resolve(target)
         command = pasteable_text(f"captf why {left.short} -n {connection.namespace}")
@@ -104,10 +104,3 @@ def select(connection: Connection, target: Target) -> Selection:
     if not infrastructure_reference(owner, kind):
         return Selection(kind, owner, None)
     return Selection(kind, owner, connection.resolve(target, accepts_member=True))
-
-
-def _find(client: Client, kind: Kind, name: str, namespace: str) -> Object | None:
-    if names.is_valid_object_name(name):
-        with suppress(NotFound):
-            return client.get(kind, name, namespace)
-    return None
