@@ -47,6 +47,7 @@ spec:
   validations:
   - expression: >-
       has(oldObject.metadata.deletionTimestamp) ||
+      request.kind.kind != 'Cluster' &&
       oldObject.metadata.?annotations[?'captf.io/allow-deletion'].orValue('') == 'true' ||
       oldObject.metadata.?annotations[?'clusterctl.cluster.x-k8s.io/delete-for-move'].hasValue() &&
       params.spec.?paused.orValue(false) ||
@@ -54,8 +55,9 @@ spec:
     reason: Forbidden
     messageExpression: >-
       'Cluster ' + params.metadata.name + ' is protected, so this ' + request.kind.kind + ' must stay. ' +
-      'To end the protection, remove the annotation captf.io/deletion-protection from the Cluster. ' +
-      'To delete this object anyway, first annotate it with captf.io/allow-deletion=true'
+      'To end the protection, remove the annotation captf.io/deletion-protection from the Cluster' +
+      (request.kind.kind == 'Cluster' ? '' :
+      '. To delete this object anyway, first annotate it with captf.io/allow-deletion=true')
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

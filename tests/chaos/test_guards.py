@@ -13,7 +13,7 @@ from tests.chaos.cloud_environment import kind_of
 from tests.chaos.fleet import WITH_NETWORK, Fleet
 from tests.support.environment import TEAM
 
-from captf_controllers.api.annotations import ALLOW_DELETION, DELETION_PROTECTION
+from captf_controllers.api.annotations import DELETION_PROTECTION
 from captf_controllers.api.kinds import CLUSTER, MACHINE, MACHINE_POOL
 from captf_controllers.api.labels import CONTROL_PLANE
 from captf_controllers.localenv.cluster_deletion import add_cluster_finalizer
@@ -49,12 +49,11 @@ def test_restored_cluster_is_still_protected(module_env: CheckedEnvironment, was
     fleet = Fleet(env, WITH_NETWORK, size=1)
     (machine,) = fleet.machines
     env.client.patch(MACHINE, machine.name, {"metadata": {"labels": {CONTROL_PLANE: ""}}}, TEAM)
-    env.client.patch(CLUSTER, name, {"metadata": {"annotations": {DELETION_PROTECTION: "true"}}}, TEAM)
     if was_deleted:
         add_cluster_finalizer(env.client, name, TEAM)
-        env.client.patch(CLUSTER, name, {"metadata": {"annotations": {ALLOW_DELETION: "true"}}}, TEAM)
         env.remove(CLUSTER, name)
         fleet.delete_machine(machine)
+    env.client.patch(CLUSTER, name, {"metadata": {"annotations": {DELETION_PROTECTION: "true"}}}, TEAM)
     fleet.run(1)
     file = backup_file.take(env)
     assert file is not None
@@ -64,6 +63,22 @@ def test_restored_cluster_is_still_protected(module_env: CheckedEnvironment, was
     assert is_deleting(env.client.get(MACHINE, machine.name, TEAM)) == was_deleted
     with pytest.raises(Invalid, match="Cluster prod is protected"):
         env.remove(CLUSTER, name)
+
+
+def test_restore_repeats_an_accepted_deletion_of_a_cluster_that_was_protected_too_late(
+    env: CheckedEnvironment,
+) -> None:
+    starting_points.reset(env, starting_points.all_ready)
+    name = CLUSTER_REF.name
+    add_cluster_finalizer(env.client, name, TEAM)
+    actions.delete_owner(env, CLUSTER_REF)
+    actions.delete(env, CLUSTER_REF)
+    env.checked_reconcile(CLUSTER_REF)
+    env.client.patch(CLUSTER, name, {"metadata": {"annotations": {DELETION_PROTECTION: "true"}}}, TEAM)
+
+    backup_file.restore(env, backup_file.take(env))
+
+    assert is_deleting(env.client.get(CLUSTER, name, TEAM))
 
 
 def delete_namespace(env: CheckedEnvironment) -> None:

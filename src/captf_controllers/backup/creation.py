@@ -97,7 +97,8 @@ class _Creator:
     def delete(self, saved: Object) -> None:
         with suppress(NotFound):
             # Admission has accepted this deletion before, perhaps because an owner was terminating then.
-            patch_metadata(self.client, self.plan, saved, {"annotations": {keys.ALLOW_DELETION: keys.TRUE}})
+            override = {keys.ALLOW_DELETION: keys.TRUE, keys.DELETION_PROTECTION: None}
+            patch_metadata(self.client, self.plan, saved, {"annotations": override})
             self.client.delete(
                 self.plan.kind_of(saved),
                 name_of(saved),

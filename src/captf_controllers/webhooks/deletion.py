@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Final, cast
 
 from captf_controllers.api import kinds, labels, names
-from captf_controllers.api.annotations import ALLOW_DELETION, DELETE_FOR_MOVE, MANAGED_BY, TRUE
+from captf_controllers.api.annotations import (
+    ALLOW_DELETION,
+    DELETE_FOR_MOVE,
+    DELETION_PROTECTION,
+    MANAGED_BY,
+    TRUE,
+)
 from captf_controllers.api.commands import kubectl
 from captf_controllers.api.definitions import RESOURCES
 from captf_controllers.api.references import infrastructure_reference, pool_member_of
@@ -18,8 +23,8 @@ from captf_controllers.api.workspace import WorkspaceSpec, WorkspaceStatus
 from captf_controllers.capi.owners import is_cluster_paused, owner_reference
 from captf_controllers.json_paths import text_at
 from captf_controllers.observe.config import resolve_config
+from captf_controllers.observe.lookup import find
 from captf_controllers.observe.observer import is_namespace_terminating
-from captf_runtime.client.errors import NotFound
 from captf_runtime.client.verbs import Verbs
 from captf_runtime.objects import (
     Kind,
@@ -49,17 +54,19 @@ _GROUP_LABELS: Final = {
 }
 
 
+def is_protected(cluster: Object) -> bool:
+    """Return whether a user has protected the Cluster. A mistyped value protects it too."""
+    return annotations_of(cluster).get(DELETION_PROTECTION, "false") != "false"
+
+
 def is_overridden(obj: Object) -> bool:
-    """Return whether a user has turned the guards off for this object."""
+    """Return whether a user has turned the guards off for this object.
+
+    A protected Cluster ignores the override, which may be left from another denial.
+    """
+    if obj.get("kind") == kinds.CLUSTER.kind and is_protected(obj):
+        return False
     return annotations_of(obj).get(ALLOW_DELETION) == TRUE
-
-
-def find(client: Verbs, kind: Kind, name: str, namespace: str) -> Object | None:
-    """Return an object, or None if it does not exist. `name` may be any text."""
-    if names.is_valid_object_name(name):
-        with suppress(NotFound):
-            return client.get(kind, name, namespace)
-    return None
 
 
 def cluster_name_of(part: Object) -> str:

@@ -19,19 +19,14 @@ from captf_controllers.api.commands import kubectl
 from captf_controllers.capi.owners import owner_reference
 from captf_controllers.capi.vms_class import is_topology_owned
 from captf_controllers.json_paths import at, list_at, text_at
-from captf_controllers.webhooks.deletion import Deletion
-from captf_runtime.objects import Object, annotations_of, labels_of, name_of
+from captf_controllers.webhooks.deletion import Deletion, is_protected
+from captf_runtime.objects import labels_of, name_of
 
 #: By the kind of a group: its list in `spec.topology.workers`, and the label that has its name in that list.
 _TOPOLOGY_GROUPS: Final = {
     kinds.MACHINE_DEPLOYMENT.kind: ("machineDeployments", "topology.cluster.x-k8s.io/deployment-name"),
     kinds.MACHINE_POOL.kind: ("machinePools", "topology.cluster.x-k8s.io/pool-name"),
 }
-
-
-def is_protected(cluster: Object) -> bool:
-    """Return whether a user has protected the Cluster. A mistyped value protects it too."""
-    return annotations_of(cluster).get(DELETION_PROTECTION, "false") != "false"
 
 
 def check_protection(deletion: Deletion) -> str:

@@ -291,6 +291,8 @@ def test_protection_covers_the_manifest_with_and_without_a_manager(site: Site) -
 @pytest.mark.parametrize("way", [ALLOW_DELETION, DELETE_FOR_MOVE])
 def test_override_and_move_pass_the_protection_with_and_without_a_manager(site: Site, way: str) -> None:
     manifest = add_manifest(site)
+    if way == ALLOW_DELETION:
+        manifest.remove(site.cluster)
     site.annotate(site.cluster, DELETION_PROTECTION)
     site.admission.patch(site.cluster, spec={"paused": way == DELETE_FOR_MOVE})
     for obj in manifest:
@@ -301,10 +303,22 @@ def test_override_and_move_pass_the_protection_with_and_without_a_manager(site: 
             site.delete(obj)
 
 
+def test_protected_cluster_ignores_the_override_with_and_without_a_manager(site: Site) -> None:
+    for key in (ALLOW_DELETION, DELETION_PROTECTION):
+        site.annotate(site.cluster, key)
+    with denied("metadata", message=PROTECTED):
+        site.delete(site.cluster)
+    with no_manager(site):
+        with pytest.raises(ApiError, match='failed calling webhook "protect'):
+            site.delete(site.cluster)
+        site.annotate(site.cluster, DELETION_PROTECTION, "false")
+        site.delete(site.cluster)
+
+
 def test_protection_ends_with_the_deletion_of_the_cluster(site: Site) -> None:
     manifest = add_manifest(site)
-    for key in (DELETION_PROTECTION, ALLOW_DELETION):
-        site.annotate(site.cluster, key)
+    site.delete(site.cluster, dry_run=False)
+    site.annotate(site.cluster, DELETION_PROTECTION)
     for obj in manifest:
         site.delete(obj, dry_run=False)
 
@@ -352,6 +366,7 @@ def test_policy_protects_the_namespace_single_machines_and_collections_without_a
     allowed += [neighbour.machine("single"), foreign.machine("single")]
     for one in (foreign, site):
         one.annotate(one.cluster, DELETION_PROTECTION)
+    site.annotate(site.cluster, ALLOW_DELETION)  # A protected Cluster ignores it.
     for obj in documents("config/admission-policy/deletion_protection.yaml"):
         site.client.create(site.client.kind(obj["apiVersion"], obj["kind"]), obj)
     try:
