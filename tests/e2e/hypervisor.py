@@ -65,6 +65,9 @@ class Hypervisor(ThreadingHTTPServer):
         return self._resources.get(name)
 
     def create(self, name: str) -> Object:
+        """Add a resource. An earlier one of that name stays as `name:ID`, so that the scenario sees the leak."""
+        if earlier := self.find(name):
+            self._resources[f"{name}:{earlier['id']}"] = earlier
         self._resources[name] = {"name": name, "id": str(next(self._ids)), "ips": []}
         return self._resources[name]
 
