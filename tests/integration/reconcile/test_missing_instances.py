@@ -143,6 +143,21 @@ def test_apply_asks_if_the_checks_keep_failing(pool: Pool) -> None:
     assert pool.published == "abc"
 
 
+def test_apply_with_a_new_identity_asks_if_the_checks_have_lost_their_credentials(pool: Pool) -> None:
+    pool.check("a")
+    pool.harness.lose_credentials()
+    pool.harness.add_identity("new")
+    pool.spec(identityRef={"name": "new"})
+    for _ in range(10):
+        pool.settle()
+        assert not pool.unfinished_jobs()
+        pool.advance(60)
+    pool.settle()
+    request = pool.request_of_apply()
+    assert (list(request.released), list(request.asked)) == ([], [pool.entries["a"].digest])
+    assert pool.published == "abc"
+
+
 def test_outputs_from_before_a_failed_apply_remove_no_provider_id(pool: Pool) -> None:
     """The apply has found `a`, and has dropped the list. The next one stops, and lists only `b`."""
     pool.spec(variables={"size": "large"})

@@ -271,6 +271,18 @@ def test_apply_does_not_wait_for_a_second_check_that_fails(pool: CloudPool) -> N
     assert pool.harness.running_job(NAME, op="apply")
 
 
+def test_new_identity_is_applied_although_the_second_check_has_lost_its_credentials(pool: CloudPool) -> None:
+    member = miss_once(pool)
+    del pool.servers[member]
+    pool.hidden = set()
+    pool.harness.lose_credentials()
+    pool.harness.add_identity("new")
+    pool.harness.advance(180)
+    pool.edit(identityRef={"name": "new"})
+    pool.run_until_ready(15)
+    assert (len(pool.servers), member in pool.servers) == (2, False)
+
+
 @pytest.mark.parametrize("while_", ["running", "paused", "booting", "not found"])
 def test_member_that_is_restored_under_another_name_stays_tracked(harness: Harness, while_: str) -> None:
     pool = CloudPool(harness)

@@ -557,6 +557,7 @@ snapshots = builds_all(
     state_hash=st.one_of(st.just(""), hashes),
     current_hash=st.one_of(st.none(), hashes),
     restore=st.booleans(),
+    changes_access=st.booleans(),
     last_apply_failed=st.booleans(),
     backoff=st.dictionaries(st.sampled_from(("apply", "plan", "refresh", "drift")), st.floats(0, 600)),
     approval=builds_all(
@@ -631,7 +632,9 @@ class TestLiveObjects:
         assert 0 <= decided.requeue_after < 10**7
         if decided.operation is not None:
             assert decided.requeue_after == 0
-            assert snapshot.restore or not snapshot.backoff.get(decided.operation)
+            approval = snapshot.approval
+            is_newly_approved = decided.plan is not None and approval.blocked_hash == approval.wanted_hash
+            assert snapshot.restore or is_newly_approved or not snapshot.backoff.get(decided.operation)
 
     def assert_nothing_runs_without_its_approval(self, snapshot, decided):
         plan = snapshot.approval.plan

@@ -74,6 +74,32 @@ RULES = [
         0.0,
     ),
     (
+        "an apply with another identity does not wait for a second check",
+        {"current_hash": "h2:b", "changes_access": True, "schedule": Schedule(second_check=NOW)},
+        "apply",
+        "InputsChanged",
+        0.0,
+    ),
+    (
+        "an apply with another identity does not wait for the refresh after a withheld plan",
+        {"current_hash": "h2:b", "changes_access": True, "schedule": Schedule(plan_withheld=True)},
+        "apply",
+        "InputsChanged",
+        0.0,
+    ),
+    (
+        "a second check runs during the backoff of an apply with another identity",
+        {
+            "current_hash": "h2:b",
+            "changes_access": True,
+            "schedule": Schedule(second_check=NOW),
+            "backoff": {"apply": 60.0},
+        },
+        "refresh",
+        "ResourcesMissing",
+        0.0,
+    ),
+    (
         "an apply does not wait for a second check that is in backoff",
         {"current_hash": "h2:b", "schedule": Schedule(second_check=NOW), "backoff": {"refresh": 60.0}},
         "apply",
