@@ -150,7 +150,8 @@ class CloudPool(MemberPool):
             self._write_state(with_list(self._state, judgement.listed, without=judgement.spared))
             self._in_state = {name for name in self._in_state if address(name) not in judgement.spared}
         if (stop := judgement.stop) is None:
-            assert key != WRONG_KEY or not (operation == "apply" or visible), "a Job acted in another account"
+            may_harm = operation == "apply" or self._in_state & self.servers.keys()
+            assert key != WRONG_KEY or not may_harm, "a Job acted in another account"
             assert operation != "apply" or self.hidden <= judgement.left_out, (
                 "an apply lost a running instance"
             )

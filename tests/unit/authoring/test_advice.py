@@ -51,12 +51,13 @@ def seed(version: str) -> str:
     return disk + block("terraform", block("required_providers", f'libvirt = {{ version = "{version}" }}'))
 
 
-def notes(files: dict[str, str], options: str = CONNECTED, role: str = "machine") -> dict[str, str]:
+def notes(
+    files: dict[str, str], options: str = CONNECTED, role: str = "machine", *, fails: bool = False
+) -> dict[str, str]:
     """Wrap and check the files. Return the message of each finding by `line rule`, after comparing both commands."""
     write_files("old", {"variables.tf": VARIABLES, **files})
     outputs = [captf_module(f"init --role {role} --wrap old new {options}"), captf_module("check new")]
-    has_error = ": error: " in outputs[0].stdout
-    assert [each.exit_code for each in outputs] == [0, has_error], outputs[-1].output
+    assert [each.exit_code for each in outputs] == [0, fails], outputs[-1].output
     by_init, by_check = (
         sorted(
             re.findall(
@@ -621,7 +622,8 @@ def test_version_needs_the_form_that_its_variable_expects(text: str, fix: str) -
 def test_module_of_a_pool_member_gets_the_notes_of_a_machine(
     text: str, options: str, expected: list[str]
 ) -> None:
-    assert list(notes({"main.tf": text}, options, "machinepool")) == expected
+    fails = "1 repeated-provider" in expected
+    assert list(notes({"main.tf": text}, options, "machinepool", fails=fails)) == expected
 
 
 @pytest.mark.parametrize(
@@ -685,9 +687,9 @@ ROLL = "roll_instances_when_required = false in the block features.virtual_machi
     ],
 )
 def test_scale_set_that_rolls_its_members_fails_the_check(text: str, setting: str) -> None:
-    found = notes({"main.tf": text, "m/main.tf": scale_set()}, "--no-pool-machines", "machinepool")
+    files = {"main.tf": text, "m/main.tf": scale_set()}
+    found = notes(files, "--no-pool-machines", "machinepool", fails=bool(setting))
     assert [setting in message for message in found.values()] == ([True] if setting else [])
-    assert captf_module("check new").exit_code == bool(setting)
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from tests.support.job_objects import result
 
 from captf_controllers.api import workspace
-from captf_controllers.jobs.result import parse_result
+from captf_controllers.jobs.result import MAX_PROVIDER_LENGTH, parse_result
 from captf_controllers.migrations.job_results import failed_addresses
 from captf_controllers.runner.protocol.result import (
     EMPTY_PLAN_HASH,
@@ -132,6 +132,12 @@ def test_strings_are_bounded_and_lose_control_characters():
     assert len(found.error.tail.encode()) <= 512
     assert "\x1b" not in found.error.tail
     assert len(found.error.resources) == 10
+
+
+def test_provider_with_an_unusable_name_is_omitted():
+    names = ["example/cloud", "x" * (MAX_PROVIDER_LENGTH + 1), "*"]
+    found = parse_result(result(verification=VerificationReport("ab", tested=names)))
+    assert found.verification.tested == ("example/cloud",)
 
 
 def test_long_address_is_omitted_instead_of_truncated():
