@@ -7,15 +7,17 @@ from tests.chaos import actions, machine_pool, starting_points
 from tests.chaos.checked_environment import ApiFault, CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, MACHINE_REF, POOL_REF, ObjectRef, Run
 from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
-from tests.chaos.fleet_events import accounts, apply_with_key, use_wrong_key
+from tests.chaos.fleet_events import accounts, apply_with_key, check, use_wrong_key
 from tests.chaos.fleet_faults import is_applying, power_off
+from tests.chaos.host_events import OUTLIVE_SECONDS
 from tests.chaos.invariants import SHORTEST_BACKOFF, has_passed_test
 from tests.chaos.simulated_runner import Outcome
 from tests.support.environment import TEAM
 
 from captf_controllers.api import ledger_keys, names
+from captf_controllers.api.annotations import REFRESH_REQUESTED_AT
 from captf_controllers.runner.protocol.verification import StopCause
-from captf_runtime.objects import POD, SECRET
+from captf_runtime.objects import POD, SECRET, annotations_of
 from captf_runtime.testing import faults
 
 
@@ -219,3 +221,37 @@ def test_object_without_inputs_still_keeps_a_wrong_key_untested(env: CheckedEnvi
     actions.recreate_identity(env, CLUSTER_REF)  # This restores the tested key.
     actions.run_normally(env)
     assert env.cloud.tracked(POOL_REF)
+
+
+def test_vm_that_migrates_after_a_rotation_is_kept_while_three_other_checks_fail(
+    module_env: CheckedEnvironment,
+) -> None:
+    fleet, cloud = Fleet(module_env, PLAIN_VMS, size=6), module_env.cloud
+    *earlier, last = fleet.machines[:5]
+    for ref in earlier:
+        cloud.migrated.update(cloud.tracked(ref))
+    check(fleet, *earlier)
+    fleet.rotate_key()
+    cloud.migrated.update(cloud.tracked(last))
+    check(fleet, last)
+    fleet.run(OUTLIVE_SECONDS + 3 * JOB_SECONDS)
+
+    power_off(fleet, last)
+    fleet.delete_machine(last)
+    assert not fleet.run(900, until=lambda: last not in fleet.refs)
+
+
+def test_wrong_key_causes_one_request_for_each_machine(module_env: CheckedEnvironment) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=6)
+    first, *others = fleet.machines
+
+    def requests() -> list[str | None]:
+        return [annotations_of(module_env.get(*ref)).get(REFRESH_REQUESTED_AT) for ref in others]
+
+    use_wrong_key(fleet)
+    check(fleet, first)
+    assert len([*filter(None, requests())]) == 3
+    fleet.wait_for("each machine is asked", lambda: all(requests()), 200)
+    asked = requests()
+    fleet.run(400)
+    assert requests() == asked

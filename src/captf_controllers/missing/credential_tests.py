@@ -80,15 +80,6 @@ def after_job(client: Verbs, cache: CacheReader, logger: Logger, evidence: Evide
         return
     inputs, request = found
     others = list(testers.read_testers(cache, evidence, inputs))
-    # With wrong credentials, the check of each running machine would otherwise ask three more objects.
-    is_refuted = sum(one.check_error == "blocked" for one in others) >= MAX_TESTERS
-    if (
-        is_refuted
-        and job.op in BACKGROUND
-        and request.ready
-        and set(report.untested) >= set(report.providers)
-    ):
-        return
     to_find = _providers_to_find(cache, evidence, others, was_tested=bool(request.tested))
     try:
         _ask(client, others, report.untested, job.job.created, evidence.now)

@@ -189,31 +189,13 @@ def test_job_asks_for_a_test_only_if_that_helps_it(
     assert (asked(cluster), stored(cluster)) == (["a"] if asks else [], {})
 
 
-@pytest.mark.parametrize(
-    ("stopped_checks", "op", "ready", "providers", "asks"),
-    [
-        (3, "refresh", ("web",), ("vms",), False),
-        (2, "refresh", ("web",), ("vms",), True),
-        (3, "destroy", ("web",), ("vms",), True),
-        (3, "refresh", (), ("vms",), True),
-        (3, "refresh", ("web",), ("dns", "vms"), True),
-    ],
-    ids=str,
-)
-def test_checks_of_running_machines_stop_asking_once_three_others_have_stopped(
-    cluster: Cluster,
-    stopped_checks: int,
-    op: str,
-    ready: tuple[str, ...],
-    providers: tuple[str, ...],
-    asks: bool,
-) -> None:
+def test_check_asks_for_a_test_although_other_checks_have_stopped(cluster: Cluster) -> None:
     cluster.add_tester("a")
-    for number in range(stopped_checks):
+    for number in range(3):
         last_run = {"operation": "refresh", "error": {"kind": "blocked"}}
         cluster.add_tester(f"stopped-{number}", status={"lastRun": last_run})
-    after(cluster, reporting(cluster, op, ready=ready, providers=providers))
-    assert asked(cluster) == (["a"] if asks else [])
+    after(cluster, reporting(cluster, "refresh", ready=("web",), providers=("vms",)))
+    assert asked(cluster) == ["a"]
 
 
 def test_job_with_tested_credentials_causes_no_request(cluster: Cluster) -> None:
