@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
+from datetime import timedelta
 from pathlib import Path
 
 import pytest
 from tests.chaos import actions, machine_pool
 from tests.chaos.checked_environment import CheckedEnvironment
 from tests.chaos.cloud import CLUSTER_REF, POOL_REF, ObjectRef
-from tests.chaos.fleet import NODE_SECONDS, PLAIN_VMS, SHAPES, WITH_DATA, Fleet, Shape
+from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, SHAPES, WITH_DATA, Fleet, Shape
 from tests.chaos.fleet_events import (
     BACKOFF_SECONDS,
     Event,
@@ -34,6 +36,7 @@ from tests.support.environment import TEAM
 from captf_controllers.api import labels
 from captf_controllers.api.kinds import CLUSTER, MACHINE, TERRAFORM_PLAN
 from captf_controllers.runner.plan.apply_guard import ApplyGuard, Review
+from captf_runtime.objects import parse_time
 
 WAITS = "False/DestructivePlanBlocked"
 
@@ -196,6 +199,22 @@ def test_machine_in_use_that_lost_its_vm_after_a_failed_apply_can_be_deleted(
     fleet.user = answer_questions
     fleet.wait_until_destroyed(ref, within=BACKOFF_SECONDS)
     assert module_env.cloud.waits_for_person == {REUSED_ID}
+
+
+def test_question_about_a_machine_in_use_appears_ten_minutes_after_the_first_miss(
+    module_env: CheckedEnvironment,
+) -> None:
+    fleet = Fleet(module_env, PLAIN_VMS, size=1)
+    ref = join_after_a_miss(fleet)
+    actions.delete_by_hand(module_env, ref, "disk")
+
+    def message() -> str:
+        return conditions_of(module_env.get(*ref))["ApplyJobSucceeded"]["message"]
+
+    fleet.wait_for("the wait is reported", lambda: "CAPTF asks you" in message(), 1800)
+    (announced,) = re.findall(r"still missing at (\S+),", message())
+    fleet.wait_for("the question appears", lambda: "captf state rm" in message(), 1800)
+    assert module_env.clock.now() - parse_time(announced) <= timedelta(seconds=JOB_SECONDS)
 
 
 def test_machine_in_use_gets_a_new_disk_after_the_advised_state_rm(

@@ -101,10 +101,9 @@ class Situation:
         waiting = (verdict for entry, verdict in self.verdicts("apply").items() if not entry.machine)
         return any(one.row.action == "Wait" and one.time is not None for one in waiting)
 
-    @property
-    def next_change(self) -> datetime | None:
-        """When a verdict changes, or a check becomes due, without any event."""
-        verdicts = (*self.for_destroy.values(), *self.verdicts("apply").values())
+    def next_change(self, in_use: Collection[str] = ()) -> datetime | None:
+        """Return when a verdict changes, or a check becomes due, without any event. See `verdicts` for `in_use`."""
+        verdicts = (*self.for_destroy.values(), *self.verdicts("apply", in_use).values())
         times = (self.second_check_time, *(verdict.time for verdict in verdicts))
         return min((time for time in times if time and time > self.evidence.now), default=None)
 

@@ -59,7 +59,7 @@ def seconds_until_wait_ends(scope: Scope) -> float:
     """Return the seconds until a wait for a missing resource or for untested credentials ends by itself, or 0."""
     last = scope.jobs.newest("apply")
     offer_time = plan_offer_time(scope) if last and last.resources_missing and not scope.deleting else None
-    times = (scope.env.situation_of(scope).next_change, offer_time)
+    times = (scope.env.situation_of(scope).next_change(scope.normal.in_use), offer_time)
     return min(
         ((time - scope.now).total_seconds() for time in times if time and time > scope.now), default=0.0
     )

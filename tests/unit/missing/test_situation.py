@@ -42,7 +42,7 @@ def test_object_without_missing_resources_reads_nothing(cluster: Cluster) -> Non
     evidence = cluster.evidence(cluster.add_pool(), state_with())
     cluster.api.requests.clear()
     situation = read_situation(cluster.api, evidence, None)
-    assert (situation.for_destroy, situation.next_change, cluster.api.requests) == ({}, None, [])
+    assert (situation.for_destroy, situation.next_change(), cluster.api.requests) == ({}, None, [])
 
 
 @pytest.mark.parametrize(("down_for", "row"), [(None, Row.ALIVE), (100, Row.RECENT), (180, Row.DELETED)])
@@ -61,7 +61,7 @@ def test_node_is_unknown_without_a_machine_or_a_cluster(cluster: Cluster, gone: 
 
 def test_vm_waits_for_a_minute_after_a_pause(cluster: Cluster) -> None:
     machine = cluster.add_machine(down_for=900, status={"pause": {"changedAt": format_time(ago(10))}})
-    assert situation_of(cluster, machine, vm_entry()).next_change == at(50)
+    assert situation_of(cluster, machine, vm_entry()).next_change() == at(50)
 
 
 def test_each_member_is_judged_by_its_own_node(cluster: Cluster) -> None:
@@ -252,4 +252,4 @@ def test_apply_is_delayed_only_for_a_wait_that_ends_by_itself(
 
 def test_next_change_is_the_first_time_in_the_future(cluster: Cluster) -> None:
     entries = entry(900), entry(100), entry(10), entry(is_confirmed=False)
-    assert situation_of(cluster, cluster.obj, *entries).next_change == at(80)
+    assert situation_of(cluster, cluster.obj, *entries).next_change() == at(80)
