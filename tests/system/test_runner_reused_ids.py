@@ -190,6 +190,18 @@ def test_destroy_spares_a_disk_that_has_the_id_of_a_listed_one(tmp_path: Path, r
 
 
 @pytest.mark.long
+def test_destroy_deletes_a_disk_with_another_name_that_no_job_has_missed(
+    tmp_path: Path, runtime: str
+) -> None:
+    """A renamed disk needs no person. No Job can distinguish it from another disk that has got its ID."""
+    image = verifying_image(tmp_path, runtime)
+    (image.module / "disk.tf").write_text('resource "hv_disk" "data" { name = hv_vm.this["web"].id }')
+    assert image.job("apply").exit == 0
+    image.hypervisor.edit(101, name="other")
+    assert (image.job("destroy").exit, image.hypervisor.vms()) == (0, {})
+
+
+@pytest.mark.long
 def test_failed_apply_keeps_a_helm_release_to_which_access_is_denied(tmp_path: Path, runtime: str) -> None:
     image = verifying_image(tmp_path, runtime)
     (image.module / "helm.tf").write_text('resource "helm_release" "cni" {\n provider = hv\n name = "cni"\n}')
