@@ -569,3 +569,24 @@ def test_rollout_asks_before_it_erases_a_moved_member(module_env: CheckedEnviron
     fleet.wait_for(
         "the rollout ends", lambda: created_sizes(module_env, POOL_REF) == {2}, 2 * BACKOFF_SECONDS
     )
+
+
+@pytest.mark.parametrize("has_moved", [True, False])
+def test_message_for_a_member_with_data_says_whether_its_removal_asks(
+    module_env: CheckedEnvironment, has_moved: bool
+) -> None:
+    fleet = Fleet(module_env, WITH_DATA, size=0, members=2)
+    ref = fleet.members[0]
+    if has_moved:
+        lose_node_of_moved_member(fleet)
+    else:
+        power_off(fleet, ref)
+        fleet.run(OUTAGE_SECONDS)
+    message = members_message(fleet)
+    assert ("delete the Machine, which erases its disks" in message) != has_moved
+    assert ("the removal asks you before it erases" in message) == has_moved
+
+    fleet.delete_machine(ref)
+    fleet.run(3 * BACKOFF_SECONDS)
+    assert bool(module_env.cloud.tracked(ref)) == has_moved
+    assert ("/allow-missing" in members_message(fleet)) == has_moved

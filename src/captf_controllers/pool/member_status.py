@@ -139,10 +139,7 @@ def _waiting_for(view: MemberView) -> str:
     if not view.has_live_machine:
         return f"Waiting for Cluster API to create Machine {name}, which needs a reachable workload cluster"
     if view.needs_person_at is not None:
-        return (
-            f"The Node of Machine {name} is down, and the Machine is not replaced automatically. Restart its VM, or "
-            "delete the Machine, which erases its disks"
-        )
+        return _describe_outage(view)
     if view.is_in_doubt:
         return _describe_doubt(view)
     if view.is_terminated:
@@ -180,6 +177,18 @@ def _describe_unreleased(view: MemberView, verdict: Verdict) -> str:
     return (
         f"{waits}. If its VM has moved to another host, move it back or delete it there. Once it is deleted, run "
         f"{confirm} to erase the member's disks"
+    )
+
+
+def _describe_outage(view: MemberView) -> str:
+    down = f"The Node of Machine {view.name} is down, and the Machine is not replaced automatically"
+    verdict = view.pool.unreleased.get(view.name)
+    if verdict is None or not verdict.needs_person:
+        return f"{down}. Restart its VM, or delete the Machine, which erases its disks"
+    row = explain_verdict("its missing resource", verdict).text
+    return (
+        f"{down}. A Job cannot find all of its resources. {sentence(row)}. If its VM has moved to another host, move "
+        "it back. If you delete the Machine during this doubt, the removal asks you before it erases the disks"
     )
 
 
