@@ -119,6 +119,26 @@ def test_note_lasts_30_days_from_its_job(fleet: Fleet, event: str) -> None:
     assert notes(fleet) == []
 
 
+@pytest.mark.parametrize("event", ["move", "restore"])
+def test_event_of_a_deletion_names_the_notes_from_before_a_new_uid(fleet: Fleet, event: str) -> None:
+    env, ref = fleet.env, fleet.machines[0]
+    owner = Owner.of(env.get(*ref))
+    write_notes(
+        env.client, owner, "prod", {"disk": Description("data", "4711")}, "", env.clock.now(), "Removed"
+    )
+    if event == "move":
+        assert moves.move_cluster(env, CLUSTER_REF)
+    else:
+        backup_file.restore(env, backup_file.take(env))
+    assert Owner.of(env.get(*ref)).uid != owner.uid
+    fleet.wait_until_ready(ref)
+    fleet.delete_machine(ref)
+    fleet.wait_until_destroyed(ref)
+    fleet.run(5)
+    (destroyed,) = env.events.of("Destroyed")
+    assert "These resources may remain: disk (ID 4711)." in destroyed["note"]
+
+
 def test_backup_has_the_notes_of_a_cluster_that_was_deleted(fleet: Fleet) -> None:
     server = leave_running(fleet, fleet.machines[0])
     delete_cluster(fleet)

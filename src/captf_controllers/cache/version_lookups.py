@@ -40,7 +40,13 @@ _UNWATCHED = {
 }
 #: The labels that reconciles select by. Without an index, each lookup would scan its namespace.
 _INDEXED = {
-    SECRET: (labels.TFSTATE_SECRET_SUFFIX, labels.STATE_BACKUP_SUFFIX, labels.MIRRORED, labels.NOT_FOUND),
+    SECRET: (
+        labels.TFSTATE_SECRET_SUFFIX,
+        labels.STATE_BACKUP_SUFFIX,
+        labels.MIRRORED,
+        labels.NOT_FOUND,
+        labels.NOT_FOUND_SUFFIX,
+    ),
     JOB: (labels.OWNER_NAME,),
     MACHINE: (labels.POOL_NAME,),
     TERRAFORM_MACHINE_POOL_MACHINE: (labels.OWNER_NAME,),

@@ -8,7 +8,7 @@ and is deleted with the object.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Final
 
@@ -84,6 +84,18 @@ class DeletionRecord:
         """The resources that have the deletion's outcome, because no note names them."""
         noted = {(one.address, one.id) for note in self.notes for one in note.resources}
         return [one for one in self.listing.resources if (one.address, one.id) not in noted]
+
+    def with_inherited(self, notes: Iterable[Note]) -> DeletionRecord:
+        """Add the notes of an earlier UID, without the resources that this deletion has handled.
+
+        A restore can bring a noted resource back into the state, and a new object's disk can have the same path.
+        """
+        handled = {(one.address, one.id) for one in self.listing.resources}
+        combined = list(self.notes)
+        for note in notes:
+            remaining = tuple(one for one in note.resources if (one.address, one.id) not in handled)
+            combined.append(msgspec.structs.replace(note, resources=remaining))
+        return replace(self, notes=combined)
 
     def log_fields(self, requested: datetime | None, finished: datetime) -> dict[str, object]:
         """Return the fields of the log line."""

@@ -29,6 +29,7 @@ from captf_controllers.state.descriptions import Description, Resources, left_be
 from captf_controllers.state.not_found_notes import (
     Note,
     NoteReason,
+    list_notes,
     read_note,
     stored_resources,
     withdraw_notes,
@@ -39,7 +40,7 @@ from captf_controllers.status.conditions import legible
 from captf_controllers.status.rejections import safe_message
 from captf_runtime.client.errors import ApiError, NotFound
 from captf_runtime.client.verbs import Verbs
-from captf_runtime.objects import SECRET
+from captf_runtime.objects import labels_of
 
 _ADDRESS_BYTES = 1024
 
@@ -174,16 +175,16 @@ def record_deletion(scope: Scope, step: Cleanup) -> DeletionRecord:
         return DeletionRecord(outcome, Listing())
     if step.mode == "retained":
         return DeletionRecord(outcome, listing_of(_known_resources(scope.client, scope)))
+    notes, inherited = _notes(scope.client, scope)
     if step.mode == "abandoned":
-        notes = _notes(scope.client, scope)
         resources = _known_resources(scope.client, scope)
         # An interrupted cleanup has written the note, and may have deleted the state since.
         is_noted = any(note.reason == "Abandoned" for note in notes)
         if not (is_noted or scope.namespace_terminating or scope.leases.live()):
             _try_to_note(scope, resources, "Abandoned")
         earlier = [note for note in notes if note.reason != "Abandoned"]
-        return DeletionRecord(outcome, listing_of(resources), earlier, step.detail)
-    return DeletionRecord(outcome, stored_listing(scope.jobs.views), _notes(scope.client, scope))
+        return DeletionRecord(outcome, listing_of(resources), earlier, step.detail).with_inherited(inherited)
+    return DeletionRecord(outcome, stored_listing(scope.jobs.views), notes).with_inherited(inherited)
 
 
 def _known_resources(client: Verbs, evidence: Evidence) -> Resources:
@@ -196,9 +197,15 @@ def _known_resources(client: Verbs, evidence: Evidence) -> Resources:
     return {**next(_resources_in_backups(client, evidence), {}), **stored}
 
 
-def _notes(client: Verbs, evidence: Evidence) -> list[Note]:
-    secrets = client.list(SECRET, evidence.namespace, label_selector=f"{labels.NOT_FOUND}={evidence.uid}")
-    return [note for secret in secrets if (note := read_note(secret))]
+def _notes(client: Verbs, evidence: Evidence) -> tuple[list[Note], list[Note]]:
+    """Return the notes that have the object's UID, and those that have an earlier one."""
+    own: list[Note] = []
+    inherited: list[Note] = []
+    for secret in list_notes(client, evidence.owner):
+        if note := read_note(secret):
+            is_own = labels_of(secret).get(labels.NOT_FOUND) == evidence.uid
+            (own if is_own else inherited).append(note)
+    return own, inherited
 
 
 def _try_to_note(

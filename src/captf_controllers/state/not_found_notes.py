@@ -163,15 +163,22 @@ def withdraw_notes(client: Verbs, owner: Owner, job: str, *, found_all: bool, ma
                 client.patch(SECRET, name_of(secret), {"data": data}, owner.namespace)
 
 
+def list_notes(client: Verbs, owner: Owner) -> list[Object]:
+    """Return the notes of an object, including those that have another UID.
+
+    Those are from before a restore, a move or an adoption, or from a deleted object with the same name.
+    """
+    selector = f"{labels.NOT_FOUND_SUFFIX}={owner.suffix}"
+    return client.list(SECRET, owner.namespace, label_selector=selector).items
+
+
 def notes_with_addresses(client: Verbs, owner: Owner) -> list[Object]:
     """Return an object's notes whose resources may still have its IP addresses.
 
     That includes the notes from before a restore, a move or an adoption, but none that names only a destroyed VM's
     disks. A full pool releases the oldest address that a note keeps, which a running VM may have.
     """
-    selector = f"{labels.NOT_FOUND_SUFFIX}={owner.suffix}"
-    found = client.list(SECRET, owner.namespace, label_selector=selector)
-    return [secret for secret in found if not _names_only_disks(read_note(secret))]
+    return [secret for secret in list_notes(client, owner) if not _names_only_disks(read_note(secret))]
 
 
 def _names_only_disks(note: Note | None) -> bool:

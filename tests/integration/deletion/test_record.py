@@ -5,6 +5,7 @@ from __future__ import annotations
 import io
 import json
 from collections.abc import Callable
+from dataclasses import replace
 from typing import Any
 
 import pytest
@@ -15,6 +16,9 @@ from tests.support.environment import OUTPUTS, TEAM
 from tests.support.steps import do
 
 from captf_controllers.api import ledger_keys, names
+from captf_controllers.api.owner import Owner
+from captf_controllers.state.descriptions import Description
+from captf_controllers.state.not_found_notes import NoteReason, write_notes
 from captf_runtime import log
 from captf_runtime.objects import JOB, POD, SECRET, Kind, annotations_of, name_of
 from captf_runtime.testing.faults import Match, forbidden
@@ -160,6 +164,41 @@ def test_removed_resource_is_noted_and_does_not_count_as_destroyed(
         {"hv_vm.a": "101"},
         {"hv_disk.a": "vol-7"},
     )
+
+
+def note_under_earlier_uid(case: Case, reason: NoteReason, **ids_by_type: str) -> None:
+    owner = replace(Owner.of(case.object), uid="earlier")
+    resources = {f"{type_}.a": Description(id=id_) for type_, id_ in ids_by_type.items()}
+    write_notes(case.harness.client, owner, case.cluster, resources, "", case.harness.clock.now(), reason)
+
+
+def test_note_of_an_earlier_uid_does_not_count_for_a_resource_that_is_destroyed(
+    machine_case: Case, records: Records
+) -> None:
+    provision(case := machine_case, hv_vm=VM, hv_disk=DISK)
+    note_under_earlier_uid(case, "NotFound", hv_vm="100", hv_disk="vol-7")
+    case.delete()
+    case.settle()
+    case.end()
+    case.settle()
+    (record,) = records()
+    assert ids(record["resources"]) == {"hv_vm.a": "101", "hv_disk.a": "vol-7"}
+    assert ids(record["mayRemain"]) == {"hv_vm.a": "100"}
+
+
+def test_abandon_is_noted_although_an_earlier_object_with_its_name_was_abandoned(
+    captf: CommandLine, machine_case: Case, records: Records
+) -> None:
+    provision(case := machine_case, hv_vm=VM)
+    note_under_earlier_uid(case, "Abandoned", hv_vm="100")
+    case.delete()
+    case.settle()
+    case.fail()
+    case.abandon()
+    case.settle()
+    assert notes(captf) == [("Abandoned", ["hv_vm.a 100"]), ("Abandoned", ["hv_vm.a 101"])]
+    (record,) = records()
+    assert (ids(record["resources"]), ids(record["mayRemain"])) == ({"hv_vm.a": "101"}, {"hv_vm.a": "100"})
 
 
 @pytest.mark.parametrize("lost", [[POD], [POD, JOB]], ids=["pod", "pod and Job"])
