@@ -18,9 +18,12 @@ from tests.support.pool_machines import MemberPool, pool_outputs
 from tests.support.samples import assert_sample
 
 from captf_controllers.api.kinds import CLUSTER, MACHINE, WORKLOAD_KINDS
+from captf_controllers.api.owner import Owner
 from captf_controllers.cli.delete import command, workload
 from captf_controllers.jobs.views import view_job
 from captf_controllers.localenv.cluster_deletion import add_cluster_finalizer, continue_cluster_deletion
+from captf_controllers.state.descriptions import Description
+from captf_controllers.state.not_found_notes import write_notes
 from captf_controllers.state.protection import discard
 from captf_runtime.client import NotFound
 from captf_runtime.objects import (
@@ -484,6 +487,23 @@ def test_object_whose_finalizer_was_removed_does_not_count_as_destroyed(site: Si
 
     assert "TerraformMachine web: no event confirms its destroy" in result.text
     assert "1 resource destroyed, 0 retained, 1 may remain." in result.text
+
+
+def test_result_names_a_note_from_before_a_move(site: Site) -> None:
+    harness = site.harness
+    before_move = Owner(TFM, TEAM, "web", "earlier-uid")
+    disk = {"hcloud_volume.data": Description("data", "815")}
+    write_notes(harness.client, before_move, "prod", disk, "", harness.clock.now())
+
+    def delete_infrastructure(seconds: float) -> None:
+        with suppress(NotFound):
+            harness.delete(TFM, "web")
+        site.step(seconds)
+
+    result = site.delete("machine web --yes", delete_infrastructure)
+
+    assert "1 resource destroyed, 0 retained, 1 may remain." in result.text
+    assert "hcloud_volume.data" in result.text
 
 
 def test_member_of_a_retained_pool_is_destroyed_alone_and_replaced(captf: CommandLine) -> None:

@@ -115,7 +115,9 @@ def _read_notes(client: Client, selection: Selection, effects: Sequence[Effect])
     if selection.is_cluster:
         selector = f"{labels.NOT_FOUND},{selection.cluster_selector}"
     elif effects:
-        selector = f"{labels.NOT_FOUND}={effects[0].uid}"
+        # Unlike the UID, the suffix survives a move and a restore.
+        suffix = names.state_suffix(selection.namespace, effects[0].kind, effects[0].name)
+        selector = f"{labels.NOT_FOUND_SUFFIX}={suffix}"
     else:
         return
     member = selection.member

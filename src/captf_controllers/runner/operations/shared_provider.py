@@ -16,7 +16,7 @@ A Job therefore shares a process only if its image and its node meet these condi
 
 Guarantees:
 
-- Only a refresh or a drift check with unchanged settings and credentials shares a process.
+- Only a refresh or a drift check with unchanged settings shares a process.
 - The provider has one configuration in the module tree and in the state. Each command gets a new process, so no
   process is configured twice.
 - No other provider of the image can run a program. A nested Terraform would inherit the variable, and would
