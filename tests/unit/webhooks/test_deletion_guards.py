@@ -132,6 +132,13 @@ def test_override_repetition_and_move_are_exempt(
     assert site.deletion(CLUSTER, "demo").is_exempt() == is_exempt
 
 
+@pytest.mark.parametrize(("kind", "is_exempt"), [(CLUSTER, False), (MACHINE_DEPLOYMENT, True)])
+def test_only_a_protected_cluster_ignores_the_override(site: Site, kind: Kind, is_exempt: bool) -> None:
+    """Kustomize can give the Cluster's annotation to every object of a manifest."""
+    site.put(kind, "demo", annotated(ALLOW_DELETION), annotated(DELETION_PROTECTION))
+    assert site.deletion(kind, "demo").is_exempt() == is_exempt
+
+
 @pytest.mark.parametrize(
     "event",
     [
