@@ -10,9 +10,9 @@ from tests.chaos.fleet import JOB_SECONDS, NODE_SECONDS, PLAIN_VMS, Fleet
 from tests.chaos.fleet_events import accounts, apply_with_key, check, use_wrong_key
 from tests.chaos.fleet_faults import is_applying, power_off
 from tests.chaos.host_events import OUTLIVE_SECONDS
-from tests.chaos.invariants import SHORTEST_BACKOFF, has_passed_test
+from tests.chaos.invariants import SHORTEST_BACKOFF, conditions_of, has_passed_test
 from tests.chaos.simulated_runner import Outcome
-from tests.support.environment import TEAM
+from tests.support.environment import OPERATOR, TEAM
 
 from captf_controllers.api import ledger_keys, names
 from captf_controllers.api.annotations import REFRESH_REQUESTED_AT
@@ -255,3 +255,24 @@ def test_wrong_key_causes_one_request_for_each_machine(module_env: CheckedEnviro
     asked = requests()
     fleet.run(400)
     assert requests() == asked
+
+
+def test_plan_of_a_new_identity_is_reported_while_a_due_check_cannot_start(
+    module_env: CheckedEnvironment,
+) -> None:
+    env, fleet = module_env, Fleet(module_env, PLAIN_VMS, size=0)
+    add_pool(fleet)
+    actions.delete_by_hand(env, POOL_REF, "server")
+    check(fleet, POOL_REF)
+    env.add_identity("new")
+    key = {"stringData": {"TOKEN": f"{actions.OTHER_ACCOUNT}:new"}}
+    env.client.patch(SECRET, "new-credentials", key, OPERATOR)
+    env.patch(*POOL_REF, {"spec": {"identityRef": {"name": "new"}}})
+    env.cloud.proposed.add((POOL_REF, "identity", names.credential_mirror("new")))
+    actions.delete_credentials(env, POOL_REF)
+    fleet.run(700)
+
+    assert env.status_and_reason(*POOL_REF, "InputsApplied") == "False/AwaitingApproval"
+    message = conditions_of(env.get(*POOL_REF))["ApplyJobSucceeded"]["message"]
+    assert "another cloud account" in message
+    assert "captf plan approve" in message
