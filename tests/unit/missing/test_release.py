@@ -41,6 +41,7 @@ CASES: dict[str, tuple[Entry, Facts, Row, float | None]] = {
     ),
     "disk of a Machine in use": (entry(599), Facts(is_in_use=True), Row.IN_USE, 1),
     "disk of a Machine in use after ten minutes": (entry(600), Facts(is_in_use=True), Row.STILL_IN_USE, None),
+    "disk of a Machine in use, listed by 0.12.0": (entry(since=""), Facts(is_in_use=True), Row.IN_USE, 600),
     "no plan is offered for a Machine in use": (
         entry(is_confirmed=False),
         Facts(is_in_use=True),

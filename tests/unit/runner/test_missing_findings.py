@@ -20,7 +20,7 @@ from tests.unit.runner.verification_inputs import (
     refresh,
 )
 
-from captf_controllers.runner.missing.entries import Entry
+from captf_controllers.runner.missing.entries import Entry, MissingList
 from captf_controllers.runner.missing.findings import Findings
 
 VM = entry("vm.a")
@@ -65,6 +65,24 @@ def test_job_tests_its_key_by_finding_each_type_apart_from_confirmed_entries(
 ) -> None:
     findings = Findings(pod("new"), refresh(found, missed, listed=listed))
     assert (findings.tested, findings.untested) == (tested, untested)
+
+
+@pytest.mark.parametrize(
+    ("stored", "applies"),
+    [
+        pytest.param(entry("vm.a", id="", since=""), True, id="from 0.12.0"),
+        pytest.param(entry("vm.gone", id="", since=""), False, id="from 0.12.0, no longer in the state"),
+        pytest.param(entry("vm.a", id=""), False, id="the resource has got an ID"),
+        pytest.param(entry("vm.a", id="2", since=""), False, id="another ID"),
+    ],
+)
+def test_only_an_entry_of_an_earlier_release_applies_to_any_id(stored: Entry, applies: bool) -> None:
+    findings = Findings(pod(), refresh("vm.a", listed=[stored]))
+    assert [*findings.listed.values()] == ([stored] if applies else [])
+
+
+def test_entry_without_an_id_follows_no_other_resource() -> None:
+    assert MissingList((entry("vm.a", id=""),)).applied_to({"vm.b": ""}) == {}
 
 
 def test_unread_or_renamed_resource_tests_no_key() -> None:

@@ -313,6 +313,12 @@ def test_unread_resource_needs_a_note_and_a_person_for_a_vm_or_a_doubt(
     assert (judgement.report.has_unread, judgement.report.is_complete) == (bool(unread), False)
 
 
+def test_resource_that_an_apply_only_forgets_stops_nothing_and_is_no_failed_read() -> None:
+    refreshed = replace(refresh("vm.a disk.a"), unread=frozenset({"disk.a"}))
+    judgement = judge(machine(), refreshed, "apply")
+    assert (judgement.stop, judgement.report.has_unread) == (None, False)
+
+
 @pytest.mark.parametrize(("stored", "must_store"), [(("disk.b",), True), (("disk.a", "disk.b"), False)])
 def test_list_of_unread_resources_only_grows(stored: tuple[str, ...], must_store: bool) -> None:
     refreshed = refresh("disk.b", unread="disk.a")
