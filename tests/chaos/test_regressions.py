@@ -260,6 +260,25 @@ def test_failed_destroy_is_not_reported_again_after_its_job_is_deleted(
     assert len(env.events.of("JobFailed")) == 1
 
 
+def test_failed_destroy_is_not_reported_again_after_another_wait(env: CheckedEnvironment) -> None:
+    """A new key ends the backoff, but the identity denies the retry. Without the mirror, the backoff resumes."""
+    ref = CLUSTER_REF
+    env.ensure_cluster()
+    actions.delete(env, ref)
+    env.checked_reconcile(ref)
+    (job,) = env.unfinished_jobs(ref)
+    env.runner.finish(job, "failed")
+    env.checked_reconcile(ref)
+    env.delete_finished_jobs(ref)
+    actions.deny_namespace(env, ref)
+    actions.replace_key(env, ref, actions.OTHER_ACCOUNT)
+    env.checked_reconcile(ref)
+    assert env.status_and_reason(*ref, "ApplyJobSucceeded") == "False/IdentityNotAllowed"
+    env.checked_reconcile(ref)
+    assert env.status_and_reason(*ref, "ApplyJobSucceeded") == "False/DestroyFailed"
+    assert [event["related"] for event in env.events.of("JobFailed")].count(name_of(job)) == 1
+
+
 def test_failed_job_is_not_reported_again_if_it_could_not_be_marked(env: CheckedEnvironment) -> None:
     """The next reconcile reads the unmarked Job again, and describes it differently because its pod is gone."""
     env.ensure_cluster()
