@@ -329,6 +329,18 @@ def test_deletion_stays_held_if_the_state_of_that_destroy_is_lost(
     run_steps(case, do.settle, change, reconcile.requeues(delays.POLL, reason, "DestroyFailed"))
 
 
+def test_retry_with_the_name_of_that_destroy_reports_that_it_cannot_start(case: Case) -> None:
+    """That Job has succeeded, so `status.failures` does not reserve its name."""
+    ineffective_destroy(case)
+    (first,) = case.jobs("destroy")
+    run_steps(case, do.settle, do.delete_all_jobs, do.request_restore, reconcile.starts("restore"))
+    run_steps(case, do.succeed_job, do.settle)
+    assert name_of(case.job("destroy")) == name_of(first)
+    case.block_pod("InvalidImageName", seconds=120)
+    case.settle()
+    assert "ImagePullFailed" in case.event_messages("JobFailed")[-1]
+
+
 # Each reason
 
 
